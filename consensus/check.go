@@ -46,6 +46,8 @@ type Compared struct {
 	// Differ are those unlike what a majority of the voters has. Undecided says that they differ and no majority agrees.
 	Differ    []dc.NodeID
 	Undecided bool
+	// Retries counts the unfinished comparisons by this replica that came directly before.
+	Retries int
 }
 
 // ComparedReplica is one member's content.
@@ -77,8 +79,9 @@ func (g *Group) Compare(ctx context.Context) (c *Compared, err error) {
 		return nil, dc.Errorf(dc.Busy, "compare", g.cfg.ID.String(), "a comparison of the replicas is already running")
 	}
 	defer g.comparing.Unlock()
-	for range compareTries {
-		if c, err = g.compare(ctx); err != nil || !slices.ContainsFunc(c.Replicas, func(r ComparedReplica) bool { return dc.KindOf(r.Err) == dc.Again }) {
+	for try := range compareTries {
+		c, err = g.compare(ctx, try < compareTries-1)
+		if err != nil || !slices.ContainsFunc(c.Replicas, func(r ComparedReplica) bool { return dc.KindOf(r.Err) == dc.Again }) {
 			break
 		}
 	}
@@ -86,6 +89,9 @@ func (g *Group) Compare(ctx context.Context) (c *Compared, err error) {
 		return nil, err
 	}
 	g.mu.Lock()
+	if last := g.compared; last != nil && len(last.Unfinished()) > 0 {
+		c.Retries = last.Retries + 1
+	}
 	g.compared = c
 	g.mu.Unlock()
 	c.report(g.log)
@@ -100,8 +106,10 @@ func (g *Group) Compared() *Compared {
 	return g.compared
 }
 
-func (g *Group) compare(ctx context.Context) (*Compared, error) {
-	if _, ok := g.leading(); !ok {
+// compare makes one attempt. If another may follow, it ends at the first dc.Again.
+func (g *Group) compare(ctx context.Context, mayRepeat bool) (*Compared, error) {
+	lead, ok := g.leading()
+	if !ok {
 		return nil, g.notLeader("compare")
 	}
 	through := dc.Index(0)
@@ -118,11 +126,24 @@ func (g *Group) compare(ctx context.Context) (*Compared, error) {
 	c := &Compared{At: time.Now(), Index: index, Through: through}
 	members := g.members()
 	var mu sync.Mutex
-	var wg sync.WaitGroup
+	var wg, watching sync.WaitGroup
+	defer watching.Wait()
+	summing, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	watching.Go(func() {
+		for retry.Sleep(summing, g.host.cfg.Timing.Election) {
+			if now, _ := g.leading(); now.term != lead.term {
+				stop(g.notLeader("compare"))
+			}
+		}
+	})
 	for n := range members {
 		wg.Go(func() {
 			r := ComparedReplica{Node: n}
-			r.Digest, r.Err = g.awaitDigest(ctx, n, c.Index)
+			r.Digest, r.Err = g.awaitDigest(summing, n, c.Index)
+			if mayRepeat && errors.Is(r.Err, dc.Again) {
+				stop(r.Err)
+			}
 			mu.Lock()
 			defer mu.Unlock()
 			c.Replicas = append(c.Replicas, r)
@@ -131,6 +152,9 @@ func (g *Group) compare(ctx context.Context) (*Compared, error) {
 	wg.Wait()
 	if err := ctx.Err(); err != nil { // the caller has left, which says nothing about the replicas
 		return nil, dc.Errorf(dc.KindOf(err), "compare", g.cfg.ID.String(), "%w", err)
+	}
+	if err := context.Cause(summing); errors.Is(err, dc.NotLeader) {
+		return nil, err
 	}
 	c.Took = time.Since(c.At)
 	slices.SortFunc(c.Replicas, func(a, b ComparedReplica) int { return int(int64(a.Node) - int64(b.Node)) })
@@ -182,11 +206,16 @@ func (g *Group) digestSteps(ctx context.Context, n dc.NodeID) uint64 {
 	return p.GetDigestSteps()
 }
 
+// SkipsFull tells whether this leader sends n no entries because n's disk is full.
+func (g *Group) SkipsFull(n dc.NodeID) bool {
+	return slices.Contains(g.lane.Census().Full, n) && g.lane.Spare(n)
+}
+
 func (g *Group) digestOf(ctx context.Context, n dc.NodeID, at dc.Index) (Digest, error) {
 	if n == g.host.cfg.Node {
 		return g.digest(ctx, at)
 	}
-	if slices.Contains(g.lane.Census().Full, n) && g.lane.Spare(n) { // it would wait for the entry in vain
+	if g.SkipsFull(n) { // it would wait for the entry in vain
 		return Digest{}, dc.Errorf(dc.Unavailable, "compare", g.cfg.ID.String(),
 			"node %s is full and takes no entries", n)
 	}

@@ -130,6 +130,7 @@ type Host struct {
 	watching  sync.WaitGroup
 
 	sending, receiving rate.Limiter // of snapshots
+	kept               logSize      // see budget.go
 
 	logMu sync.Mutex       // before mu
 	wal   *logstore.Shared // nil until the first group is opened

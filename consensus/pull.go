@@ -93,6 +93,9 @@ func (p *puller) restoring() (at dc.Index, stalled time.Duration) {
 
 // fetch implements Fetch.
 func (p *puller) fetch(ctx context.Context, want Pull) (io.ReadCloser, error) {
+	if err := p.g.mayPull(); err != nil {
+		return nil, err
+	}
 	var errs, stale error
 	silent := false
 	for _, n := range p.sources {

@@ -3,6 +3,7 @@ package consensus
 import (
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"missingos/consensus/transport"
 	"missingos/srv/dc"
@@ -12,7 +13,8 @@ import (
 // lead next, keeps the entries that another member lacks, within limits that follow the size of the state. See
 // docs/design/consensus.md#log-retention.
 const (
-	maxKeptEntries = 1 << 25 // each takes 16 bytes of memory
+	// A kept log is reviewed after this many times Timing.SnapshotEvery.
+	reviewFactor = 2
 	// A member that has missed awayLooks looks in a row gets the size of the state divided by awayDivisor.
 	awayLooks   = 2
 	awayDivisor = 4
@@ -27,11 +29,17 @@ type retention struct {
 	stateBytes    atomic.Int64 // when it was last measured
 	keeping       atomic.Bool  // the last cut has left entries for a member
 	checkpointing atomic.Bool
+	reviewing     atomic.Bool
 
-	// Raft's snapshot goroutine only.
+	measured, charged logSize // see budget.go
+
+	mu       sync.Mutex // guards absences
 	absences map[dc.NodeID]absence
 
 	// The host's watch only.
+	reviewAt     time.Time
+	reviewed     bool // since the start
+	pulledSince  time.Time
 	overflowed   bool   // the log is too long to wait for a transfer
 	checkpointed uint64 // the last index at the last checkpoint of this transfer; 0 if nothing is held
 }
@@ -67,21 +75,24 @@ func (g *Group) oldestNeeded(first, last uint64) uint64 {
 	if stateBytes < g.host.cfg.Timing.TrailingBytes || g.host.cfg.shortOfSpace() { // a small state is sent in seconds
 		return needed
 	}
+	answers := g.askMembers()
+	g.retention.mu.Lock()
+	defer g.retention.mu.Unlock()
 	absences := map[dc.NodeID]absence{}
-	for n, p := range g.askMembers() {
+	for n, p := range answers {
 		switch {
 		case p == nil:
-			a, limit := g.retention.absences[n], stateBytes
+			a, divisor := g.retention.absences[n], int64(1)
 			if a.looks++; a.looks >= awayLooks {
-				limit /= awayDivisor
+				divisor = awayDivisor
 			}
-			if a.givenUp = a.givenUp || g.logExceeds(last-first, limit); !a.givenUp {
+			if a.givenUp = a.givenUp || g.logExceeds(last-first, stateBytes/divisor, divisor); !a.givenUp {
 				needed = first
 			}
 			absences[n] = a
 		case p.LastIndex >= first:
 			// What it has not applied may be a deposed leader's.
-			if from := max(first, min(p.Applied, p.LastIndex, last)); !g.logExceeds(last-from, stateBytes) {
+			if from := max(first, min(p.Applied, p.LastIndex, last)); !g.logExceeds(last-from, stateBytes, 1) {
 				needed = min(needed, from)
 			}
 		}
@@ -122,10 +133,49 @@ func (g *Group) askMembers() map[dc.NodeID]*transport.ProgressReply {
 	return answers
 }
 
-// logExceeds tells whether the newest entries are too many to keep. If the log is busy, the next look decides.
-func (g *Group) logExceeds(entries uint64, limitBytes int64) bool {
-	within, all := g.store.Newest(max(limitBytes, g.host.cfg.Timing.TrailingBytes))
-	return entries > maxKeptEntries || !all && within > 0 && within < entries
+// reviewLogSoon repeats a cut that has left entries, since Raft cuts only after new writes. It also does so once after
+// the start, for what the last process has kept. Called by the host's watch only.
+func (g *Group) reviewLogSoon(now time.Time) {
+	r, next := &g.retention, now.Add(reviewFactor*g.host.cfg.Timing.SnapshotEvery)
+	if r.reviewAt.IsZero() || r.reviewed && !r.keeping.Load() {
+		r.reviewAt = next
+	}
+	if now.Before(r.reviewAt) || g.host.cfg.space().Exhausted() {
+		return
+	}
+	r.reviewAt, r.reviewed = next, true
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.closed || r.reviewing.Swap(true) {
+		return
+	}
+	g.wg.Go(func() {
+		defer r.reviewing.Store(false)
+		if err := g.reviewLog(); err != nil && g.ctx.Err() == nil {
+			g.log.Warn("cannot cut the log", "err", err)
+		}
+	})
+}
+
+// reviewLog cuts the log as Raft does after a snapshot.
+func (g *Group) reviewLog() error {
+	if !g.retention.keeping.Load() && g.measure() < g.host.cfg.Timing.TrailingBytes {
+		return nil
+	}
+	first, err := g.store.FirstIndex()
+	if err != nil {
+		return err
+	}
+	end, err := g.store.LastIndex()
+	if err != nil {
+		return err
+	}
+	last := min(g.snaps.latest.Load(), end-min(end, g.raft.ReloadableConfig().TrailingLogs))
+	if first == 0 || first > last {
+		g.retention.keeping.Store(false)
+		return nil
+	}
+	return retainingLog{g.store, g}.DeleteRange(first, last)
 }
 
 // awaitsTransfer tells whether snapshots are put off for a replica that pulls. Raft offers only its latest snapshot, so
@@ -133,15 +183,20 @@ func (g *Group) logExceeds(entries uint64, limitBytes int64) bool {
 func (g *Group) awaitsTransfer(pulled bool) bool {
 	r, cfg := &g.retention, &g.host.cfg
 	if !pulled || cfg.space().Full {
-		r.overflowed, r.checkpointed = false, 0
+		r.overflowed, r.checkpointed, r.pulledSince = false, 0, time.Time{}
 		return false
+	}
+	if r.pulledSince.IsZero() {
+		r.pulledSince = time.Now()
 	}
 	last, limit := g.raft.LastIndex(), heldBytesFactor*cfg.Timing.TrailingBytes
 	if !cfg.NearlyFull() {
 		limit = max(limit, r.stateBytes.Load())
 	}
 	snapshot := g.snaps.latest.Load()
-	overflowed := g.logExceeds(last-min(last, snapshot), limit)
+	// With space on the disk, a short transfer succeeds at any rate of writes.
+	limited := cfg.NearlyFull() || time.Since(r.pulledSince) > cfg.Timing.HoldLife
+	overflowed := limited && g.logExceeds(last-min(last, snapshot), limit, 1)
 	if overflowed && !r.overflowed {
 		g.log.Warn("the log has outgrown a transfer of the state, which will have to be repeated: "+
 			"raise --snapshot-rate, or free disk space", "limit", limit)

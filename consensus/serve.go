@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"slices"
@@ -18,6 +19,8 @@ const (
 	maxHolds = 8 // of one group; more than it has members
 	// A hold lingers for its age divided by this, if that is longer, so that a long transfer outlasts a reboot.
 	lingerDivisor = 4
+	// bufferedBytes can be sent to a receiver that stores nothing.
+	bufferedBytes = 32 * dc.MiB
 )
 
 var errHoldOver = errors.New("the transfer of the state has made no progress for too long")
@@ -31,6 +34,9 @@ type hold struct {
 	end    time.Time // of its life, unless the transfer advances
 	users  int
 	left   time.Time // when the last user left
+
+	after         []byte // the key after which the last pull resumed
+	unprovenBytes int    // must be sent before the transfer counts as advancing again
 }
 
 // holds are those of one group.
@@ -54,7 +60,6 @@ func (s *holds) take(m StateMachine, at, atLeast dc.Index) (*hold, error) {
 	for _, h := range s.all {
 		if at != 0 && h.state.Index() == at {
 			h.users++
-			h.end = time.Now().Add(s.life)
 			return h, nil
 		}
 	}
@@ -83,11 +88,24 @@ func (s *holds) take(m StateMachine, at, atLeast dc.Index) (*hold, error) {
 	return h, nil
 }
 
-// renew notes that the transfer of h has advanced.
-func (s *holds) renew(h *hold) {
+// resume notes where a pull begins. If the last one began there too, the receiver has stored nothing since.
+func (s *holds) resume(h *hold, after []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	h.end = time.Now().Add(s.life)
+	h.unprovenBytes = 0
+	if len(after) > 0 && bytes.Equal(after, h.after) {
+		h.unprovenBytes = bufferedBytes
+	}
+	h.after = bytes.Clone(after)
+}
+
+// renew extends the life of h, unless its receiver is only repeating a pull.
+func (s *holds) renew(h *hold, sentBytes int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if h.unprovenBytes = max(h.unprovenBytes-sentBytes, 0); h.unprovenBytes == 0 {
+		h.end = time.Now().Add(s.life)
+	}
 }
 
 func (s *holds) noteAsked() {
@@ -162,6 +180,7 @@ func (g *Group) serve(ctx context.Context, p *transport.PullRequest, out transpo
 		return err
 	}
 	defer g.holds.give(h)
+	g.holds.resume(h, p.After)
 	g.measure()
 	call := ctx
 	ctx, cancel := context.WithCancel(h.ctx)
@@ -190,7 +209,7 @@ func (w renewingWriter) Write(b []byte) (int, error) {
 	if err := context.Cause(w.hold.ctx); err != nil {
 		return 0, err
 	}
-	w.holds.renew(w.hold)
+	w.holds.renew(w.hold, len(b))
 	return w.out.Write(b)
 }
 
@@ -203,6 +222,7 @@ func (g *Group) keep(ctx context.Context, at dc.Index) error {
 	g.holds.noteAsked() // after a restart the state is gone, but the log is still of use
 	h, err := g.holds.take(g.cfg.Machine, at, 0)
 	if err == nil {
+		g.holds.renew(h, 0) // a receiver stops asking when it has stalled
 		g.holds.give(h)
 	}
 	return err

@@ -183,3 +183,24 @@ func TestTheLogWaitsForAReplicaThatPulls(t *testing.T) {
 	m.group.holds.give(h)
 	eventually(t, func() bool { all, _ := m.group.snaps.List(); return len(all) > 0 && all[0].Index > 200 })
 }
+
+func TestOnlyPullsThatAdvanceRenewAHold(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for keys, want := range map[string]bool{"abcd": true, "aaaa": false} {
+			m, s := &counted{}, &holds{life: time.Hour, linger: time.Hour}
+			for _, key := range []byte(keys) {
+				h, err := s.take(m, 7, 0)
+				if err != nil {
+					t.Fatal(err)
+				}
+				s.resume(h, []byte{key})
+				s.renew(h, dc.MiB)
+				s.give(h)
+				time.Sleep(20 * time.Minute)
+			}
+			if got := s.sweep(time.Now()); got != want {
+				t.Errorf("held after pulls from %q: %v", keys, got)
+			}
+		}
+	})
+}

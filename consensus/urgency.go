@@ -66,7 +66,9 @@ func (g *Group) tune() {
 	}
 	if !now.held {
 		now.cutTo = g.weigh()
+		g.reviewLogSoon(at)
 	}
+	g.chargeLog(now.held || g.retention.keeping.Load())
 	if now == g.tuned {
 		return
 	}

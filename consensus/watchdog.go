@@ -29,6 +29,7 @@ func (h *Host) watch() {
 			h.resumed = last
 		}
 		groups = h.groupsInto(groups[:0])
+		h.recountKept(groups)
 		since := int64(last.Sub(h.began))
 		for _, g := range groups {
 			// All are looked at in every fourth tick, some in each. A host of a thousand idle groups spends a tenth of its time here otherwise.

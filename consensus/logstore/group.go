@@ -42,6 +42,15 @@ func (*group) Close() error { return nil }
 // Stalled is how long the log's write under way has taken.
 func (g *group) Stalled() time.Duration { return g.shared.Stalled() }
 
+// Size returns the size of the group's log. Like Newest it never waits, and ok is false if it cannot tell now.
+func (g *group) Size() (entries, bytes int64, ok bool) {
+	if !g.shared.mu.TryLock() {
+		return 0, 0, false
+	}
+	defer g.shared.mu.Unlock()
+	return int64(len(g.entries)), g.bytes, true
+}
+
 // Newest implements Store.
 func (g *group) Newest(bytes int64) (entries uint64, all bool) {
 	if !g.shared.mu.TryLock() { // it is held while files are removed

@@ -37,6 +37,7 @@ const (
 	bulkBytes           = growBytes / 8 // but not after so large a write: the zeros would cost its like more than growing does
 	keptBytes           = 4 * dc.MiB    // a larger buffer is not used again
 	maxSpares           = 2             // files kept for reuse
+	maxRetired          = 4             // segments after one batch, since all groups wait meanwhile
 	// Segments before the last keepSegments are emptied when little of them is needed: what is needed moves to the end.
 	keepSegments = 2
 )
@@ -462,7 +463,7 @@ func (s *Shared) tidyLocked(gone uint64) {
 		return
 	}
 	n := 0
-	for n < len(s.segments)-1 && s.segments[n].live == 0 {
+	for n < min(len(s.segments)-1, maxRetired) && s.segments[n].live == 0 {
 		n++
 	}
 	if oldest := s.segments[n].seq; n > 0 && s.err == nil && !s.closed && !s.oldestLocked(oldest) {

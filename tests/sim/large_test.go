@@ -43,6 +43,7 @@ type largeState struct {
 	log   logstore.Store
 
 	pulls, steps atomic.Uint64
+	gone         atomic.Bool // the next digest fails with dc.Again
 	hungSince    atomic.Pointer[time.Time]
 }
 
@@ -70,6 +71,9 @@ func (s *largeState) work(ctx context.Context, seconds int64) error {
 }
 
 func (s *largeState) Digest(ctx context.Context, at dc.Index) (consensus.Digest, error) {
+	if s.gone.Swap(false) {
+		return consensus.Digest{}, dc.Errorf(dc.Again, "digest", "", "gone")
+	}
 	return consensus.Digest{Index: at, Sum: []byte("same")}, s.work(ctx, s.w.seconds.Load())
 }
 
@@ -293,6 +297,40 @@ func TestAComparisonWaitsOnlyForReplicasThatAdvance(t *testing.T) {
 		defer cancel()
 		if _, err := w.leader.group.Compare(ctx); err == nil || w.leader.group.Compared() != c {
 			t.Errorf("a cancelled comparison counts: %v", err)
+		}
+	})
+}
+
+func TestAKeptLogIsReleasedWithoutWrites(t *testing.T) {
+	for name, release := range map[string]func(w *largeWorld){
+		"the follower returns": func(w *largeWorld) { w.net.heal() },
+		"the disk fills":       func(w *largeWorld) { w.nearlyFull.Store(true) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inLargeWorld(t, func(_ *testing.T, w *largeWorld) {
+				w.sizeBytes.Store(dc.MiB)
+				w.writeWithoutFollower(100)
+				time.Sleep(time.Minute)
+				release(w)
+				time.Sleep(2 * time.Minute)
+				w.expectLogWithin(30)
+			})
+		})
+	}
+}
+
+func TestAFutileComparisonEndsEarly(t *testing.T) {
+	inLargeWorld(t, func(t *testing.T, w *largeWorld) {
+		w.seconds.Store(60)
+		w.replicas[w.away].gone.Store(true)
+		began := time.Now()
+		c, err := w.leader.group.Compare(t.Context())
+		if took := time.Since(began); err != nil || len(c.Unfinished()) > 0 || took > 90*time.Second {
+			t.Errorf("with a state that is gone: %+v, %v after %v", c, err, took)
+		}
+		time.AfterFunc(10*time.Second, w.changeLeader)
+		if _, err := w.leader.group.Compare(t.Context()); dc.KindOf(err) != dc.NotLeader {
+			t.Errorf("after the end of the term: %v", err)
 		}
 	})
 }
