@@ -19,6 +19,11 @@ func (ob *observer) checkReplicaProgress(o *observation, st tree.ReplicaStatus) 
 				name, st.TransferStalled/time.Minute),
 			"check the free space and the log of "+name+", and its links to the nodes in `dcctl group show "+st.Name+"`"))
 	}
+	if st.Undecided {
+		ob.raise(o, 0, alert(Warning, "replica-damaged", st.Name,
+			"the replicas differ and no majority agrees, so none is being rebuilt",
+			"bring back any replica that is down, and run `dcctl group check "+st.Name+"`"))
+	}
 	for _, id := range st.Uncompared {
 		// A replica that is down, or is still being added, is reported as too-few-replicas.
 		if m, ok := ob.env.Directory.Member(id); ok && (m.Down || m.Removed) || !slices.Contains(st.VoterNodes, id) {

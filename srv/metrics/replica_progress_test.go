@@ -29,5 +29,7 @@ func TestStalledTransfersAndUnfinishedComparisonsAreAlerts(t *testing.T) {
 		expect("transfer-stalled b@n1")
 		pass(settleTime)
 		expect("comparison-unfinished c@n2", "transfer-stalled b@n1")
+		n.replicas = []tree.ReplicaStatus{{Name: "d", Leading: true, Undecided: true}}
+		expect("replica-damaged d")
 	})
 }

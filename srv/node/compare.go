@@ -17,6 +17,7 @@ import (
 const (
 	defaultCompareEvery = time.Hour
 	compareRetries      = 12               // of an unfinished comparison, in a period
+	compareDoublings    = 4                // of the time between those
 	compareLook         = 64               // looks for groups that are due, in a period
 	compareAgain        = 10 * time.Second // after replicas were found to differ: are they right now?
 	compareHops         = 4                // leaders asked for one comparison
@@ -65,7 +66,7 @@ func (m *member) comparisonDue(period time.Duration, up func(dc.NodeID) bool) bo
 		c = &consensus.Compared{At: m.opened}
 	}
 	period += period * time.Duration(m.id%compareLook) / compareLook / 8 // groups begin at different times
-	rest, evenIdle := restAfter(c, period, up)
+	rest, evenIdle := restAfter(c, period, func(n dc.NodeID) bool { return up(n) && !m.group.SkipsFull(n) })
 	return time.Since(c.At) >= c.Took+rest && (evenIdle || m.group.Status().Applied > c.Through)
 }
 
@@ -75,7 +76,7 @@ func restAfter(c *consensus.Compared, period time.Duration, up func(dc.NodeID) b
 	case len(c.Differ) > 0:
 		return min(period, compareAgain), true
 	case slices.ContainsFunc(c.Unfinished(), up):
-		return max(period/compareRetries, c.Took), true
+		return max(min(period/compareRetries<<min(c.Retries, compareDoublings), period), c.Took), true
 	}
 	return max(period, c.Took), false
 }

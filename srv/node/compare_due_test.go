@@ -23,6 +23,8 @@ func TestWhenAComparisonIsRepeated(t *testing.T) {
 		"differed":         {consensus.Compared{Differ: []dc.NodeID{2}}, compareAgain, true},
 		"unfinished":       {consensus.Compared{Replicas: without(2)}, 5 * time.Minute, true},
 		"long, unfinished": {consensus.Compared{Replicas: without(2), Took: time.Hour}, time.Hour, true},
+		"third time":       {consensus.Compared{Replicas: without(2), Retries: 2}, 20 * time.Minute, true},
+		"never finished":   {consensus.Compared{Replicas: without(2), Retries: 99}, time.Hour, true},
 		"node still down":  {consensus.Compared{Replicas: without(3)}, time.Hour, false},
 	} {
 		rest, evenIdle := restAfter(&tt.last, time.Hour, func(n dc.NodeID) bool { return n != 3 })

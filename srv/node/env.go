@@ -115,10 +115,11 @@ func (v replicasView) Status() []tree.ReplicaStatus {
 	for _, m := range v.n.replicas.all() {
 		st := m.group.Status()
 		rec, _ := v.n.directory.group(m.id)
+		t := m.shard.Transfer()
 		s := tree.ReplicaStatus{
 			Group: m.id, Name: rec.GetName(), Kind: m.kind.Name, Nodes: v.n.directory.Replicas(m.id),
 			Want: int(rec.GetWant()), Leader: st.Leader, Leading: st.Leading, Term: st.Term, Commit: st.Commit,
-			Applied: st.Applied, Rebuilding: m.group.Rebuilding() != "", TransferStalled: m.shard.Transfer().Stalled,
+			Applied: st.Applied, Rebuilding: m.group.Rebuilding() != "", TransferStalled: max(t.Stalled, t.Repeating),
 		}
 		if st.Leader == 0 {
 			s.NoQuorumSince = v.n.quorums.lostSince(m.id)
@@ -130,7 +131,7 @@ func (v replicasView) Status() []tree.ReplicaStatus {
 			}
 		}
 		if c := m.group.Compared(); c != nil && st.Leading {
-			s.Differing, s.Uncompared = c.Differ, c.Unfinished()
+			s.Differing, s.Uncompared, s.Undecided = c.Differ, c.Unfinished(), c.Undecided
 		}
 		all = append(all, s)
 	}

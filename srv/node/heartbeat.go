@@ -124,7 +124,7 @@ func (m *member) state(self dc.NodeID) *dcpb.MetaReplicaState {
 		}
 		s.Members = reportedMembers(st)
 		if c := m.group.Compared(); c != nil {
-			if len(c.Unfinished()) == 0 {
+			if len(c.Unfinished()) == 0 && !c.Undecided {
 				s.ComparedMs = c.At.UnixMilli()
 			}
 			for _, n := range c.Differ {

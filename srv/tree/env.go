@@ -214,6 +214,7 @@ type ReplicaStatus struct {
 	Rebuilding      bool
 	Differing       []dc.NodeID   // on the leader: the replicas whose content was wrong at the last comparison
 	Uncompared      []dc.NodeID   // on the leader: the replicas that did not finish the last comparison
+	Undecided       bool          // on the leader: the replicas differed then, and no majority agreed
 	TransferStalled time.Duration // for how long a transfer of the state to this replica has made no progress
 	// NoQuorumSince is since when the group has had no leader. It is zero if it has one, and during an ordinary
 	// election or start.
