@@ -81,7 +81,8 @@ func (g *Group) Compare(ctx context.Context) (c *Compared, err error) {
 	defer g.comparing.Unlock()
 	for try := range compareTries {
 		c, err = g.compare(ctx, try < compareTries-1)
-		if err != nil || !slices.ContainsFunc(c.Replicas, func(r ComparedReplica) bool { return dc.KindOf(r.Err) == dc.Again }) {
+		if err != nil ||
+			!slices.ContainsFunc(c.Replicas, func(r ComparedReplica) bool { return dc.KindOf(r.Err) == dc.Again }) {
 			break
 		}
 	}

@@ -63,7 +63,8 @@ func backupScheduleCommand() *Command {
 func (o *scheduleOptions) check(args []string) error {
 	var hasSettings bool
 	o.flags.Visit(func(f *flag.Flag) {
-		hasSettings = hasSettings || slices.Contains([]string{"every", "at", "keep", "encrypt-to", "rate", "new"}, f.Name)
+		hasSettings = hasSettings ||
+			slices.Contains([]string{"every", "at", "keep", "encrypt-to", "rate", "new"}, f.Name)
 	})
 	switch _, badTime := time.Parse("15:04", o.at); {
 	case o.off && o.run, (o.off || o.run) && (hasSettings || len(args) > 0):

@@ -46,7 +46,8 @@ func (e *Env) printSchedule(ctx context.Context, cc *grpc.ClientConn, status *cu
 		shown = shownSchedule{
 			On: true, Destination: s.Destination, EverySeconds: s.EverySeconds, At: s.At, Keep: s.Keep, Rate: s.Rate,
 			Encrypted: s.Encrypted, Nodes: s.Nodes, Problems: status.Problems,
-			CurrentRun: e.describeRun(ctx, status.Job, status.Current), LastRun: e.describeRun(ctx, status.Job, status.Last),
+			CurrentRun: e.describeRun(ctx, status.Job, status.Current),
+			LastRun:    e.describeRun(ctx, status.Job, status.Last),
 		}
 		if status.NextMs != 0 {
 			shown.Next = time.UnixMilli(status.NextMs).UTC()

@@ -13,9 +13,6 @@ import (
 	"missingos/srv/dcpb"
 )
 
-// checkTimeout is the default for `data check`.
-const checkTimeout = 12 * time.Hour
-
 // compareTimeout only replaces adminTimeout. The leader ends a comparison that makes no progress.
 const compareTimeout = 365 * 24 * time.Hour
 

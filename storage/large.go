@@ -14,7 +14,8 @@ import (
 )
 
 // Opening a shard takes time for each table, and reads wait meanwhile. A large shard therefore has larger tables, keeps
-// its compactors, does not hibernate, and is opened without reading its blocks. See docs/design/storage.md#large-shards.
+// its compactors, does not hibernate, and is opened without reading its blocks.
+// See docs/design/storage.md#large-shards.
 const (
 	largeShardBytes = 1 * dc.GiB // of tables
 
@@ -63,7 +64,8 @@ func (g *generation) options(cfg *Config, awake bool) badger.Options {
 	return opt
 }
 
-// needsOtherTables tells whether a shard with compactors should write tables of at least twice or at most half the size.
+// needsOtherTables tells whether a shard with compactors should write tables of at least twice or at most half
+// the size.
 func (g *generation) needsOtherTables(cfg *Config) bool {
 	have, want := g.db.Opts().BaseTableSize, cfg.largeTableBytes(cfg.freeBytes(g.path))
 	return want <= have/2 || want >= 2*have && g.isLarge.Load() && !cfg.Full()

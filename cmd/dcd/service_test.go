@@ -57,7 +57,8 @@ func TestTheSettingsFileAndTheHelpHaveEveryFlagOfRun(t *testing.T) {
 
 func TestAnEnabledUnitIsRestartedUntilItsDiskIsMounted(t *testing.T) {
 	bin, mountPoint := t.TempDir(), t.TempDir()
-	if err := os.WriteFile(filepath.Join(bin, "systemctl"), []byte("#!/bin/sh\n[ $3 = is-enabled ]\n"), 0o755); err != nil {
+	script := []byte("#!/bin/sh\n[ $3 = is-enabled ]\n")
+	if err := os.WriteFile(filepath.Join(bin, "systemctl"), script, 0o755); err != nil {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", bin)

@@ -25,7 +25,8 @@ func (m *Meta) RemoveNode(ctx context.Context, node string) error {
 	for {
 		err := m.removeNode(ctx, node, false)
 		// An attempt that is cut off would leave the outcome unknown.
-		if !errors.Is(err, dc.Again) || time.Until(deadline) < m.c.cfg.AttemptTimeout || !retry.Sleep(ctx, removalPause) {
+		if !errors.Is(err, dc.Again) || time.Until(deadline) < m.c.cfg.AttemptTimeout ||
+			!retry.Sleep(ctx, removalPause) {
 			return err
 		}
 	}
@@ -38,7 +39,8 @@ func (m *Meta) ForceRemoveNode(ctx context.Context, node string) error {
 
 func (m *Meta) removeNode(ctx context.Context, node string, force bool) error {
 	return m.c.Mutate(ctx, dc.MetaGroup, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-		_, err := dcpb.NewMetaClient(cc).RemoveNode(ctx, &dcpb.MetaRemoveNodeRequest{Header: h, Node: node, Force: force})
+		req := &dcpb.MetaRemoveNodeRequest{Header: h, Node: node, Force: force}
+		_, err := dcpb.NewMetaClient(cc).RemoveNode(ctx, req)
 		return err
 	})
 }

@@ -153,7 +153,8 @@ func (s *Service) LastCopy(ctx context.Context, q *dcpb.DataLastCopyRequest) (*d
 		return nil, err
 	}
 	if c == nil {
-		return nil, dc.Errorf(dc.Unsupported, "find last copies", "", "the replication manager is not running on this node")
+		return nil, dc.Errorf(dc.Unsupported, "find last copies", "",
+			"the replication manager is not running on this node")
 	}
 	return c.LastCopy(ctx, dc.NodeID(q.Node), dc.ConvertIDs[dc.NodeID](q.Unusable))
 }

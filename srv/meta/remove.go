@@ -124,7 +124,9 @@ func (t *term) checkMajorities(v *view, n viewNode, after time.Time) (pairs []vi
 	}
 	for _, g := range v.groups {
 		voters, working := t.votersLocked(v, g.id)
-		heard := slices.DeleteFunc(slices.Clone(working), func(id dc.NodeID) bool { return t.beats[id].at.Before(after) })
+		heard := slices.DeleteFunc(slices.Clone(working), func(id dc.NodeID) bool {
+			return t.beats[id].at.Before(after)
+		})
 		switch {
 		case keepsMajority(g, n.id, voters, heard):
 		case !n.up && slices.Contains(heard, g.leader) && !slices.Contains(voters, n.id): // it has died while joining

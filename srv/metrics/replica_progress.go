@@ -17,7 +17,8 @@ func (ob *observer) checkReplicaProgress(o *observation, st tree.ReplicaStatus) 
 		ob.raise(o, 0, alert(Warning, "transfer-stalled", st.Name+"@"+name,
 			fmt.Sprintf("the transfer of the group's state to %s has made no progress for %d minutes",
 				name, st.TransferStalled/time.Minute),
-			"check the free space and the log of "+name+", and its links to the nodes in `dcctl group show "+st.Name+"`"))
+			"check the free space and the log of "+name+", and its links to the nodes in "+
+				"`dcctl group show "+st.Name+"`"))
 	}
 	if st.Undecided {
 		ob.raise(o, 0, alert(Warning, "replica-damaged", st.Name,

@@ -32,7 +32,8 @@ func (ob *observer) checkTolerance(o *observation, tolerance *dcpb.Tolerance, me
 	if tolerance == nil || tolerance.GetFailures() > 0 {
 		return
 	}
-	full, after, action := 0, settleTime, "see `dcctl status` and `dcctl data status`; a cluster needs three full members"
+	full, after := 0, settleTime
+	action := "see `dcctl status` and `dcctl data status`; a cluster needs three full members"
 	for _, m := range members {
 		if m.Worker || m.Removed {
 			continue

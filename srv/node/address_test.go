@@ -81,7 +81,8 @@ func TestAProvisionalAddressGivesWayOnlyToABetterOne(t *testing.T) {
 		{ipChoice{a, routed}, ipChoice{b, settled}, true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			if _, moves := awaitBetterIP(t.Context(), test.present, func() ipChoice { return test.next }); moves != test.moves {
+			_, moves := awaitBetterIP(t.Context(), test.present, func() ipChoice { return test.next })
+			if moves != test.moves {
 				t.Errorf("%+v: moves is %v", test, moves)
 			}
 		})

@@ -25,7 +25,8 @@ const (
 	comparePause = 200 * time.Millisecond // before the leader is looked for again
 )
 
-// compare has the groups that this node leads compare their replicas' content, as long as there is something new to compare.
+// compare has the groups that this node leads compare their replicas' content, as long as there is something new
+// to compare.
 func (n *Node) compare(ctx context.Context) {
 	period := n.cfg.CompareEvery
 	switch {

@@ -190,7 +190,8 @@ func (s *Store) NewID() file.BlockID {
 	return file.BlockID{Node: uint32(s.cfg.Node), Boot: s.boot, Seq: s.seq.Add(1)}
 }
 
-// Put stores data, 1 byte to dc.MaxBlockBytes, under id; ino is the inode it is written for. An intact copy is left as it is.
+// Put stores data, 1 byte to dc.MaxBlockBytes, under id; ino is the inode it is written for. An intact copy is left
+// as it is.
 // It returns when other calls can read the block; [Store.Sync] makes it durable. dc.NoSpace when the disk or the bound is full.
 func (s *Store) Put(id file.BlockID, ino file.Ino, data []byte) error {
 	return s.PutOwn(id, ino, data, file.Sum(0, data))
@@ -254,7 +255,9 @@ func (seg *segment) write(h *header, data []byte) error {
 		return err
 	}
 	if len(data) >= writeBackFrom { // this waits for no outcome, so a failure is still there for fdatasync to tell
-		_ = seg.f.control(func(fd int) error { return unix.SyncFileRange(fd, h.offset, h.room(), unix.SYNC_FILE_RANGE_WRITE) })
+		_ = seg.f.control(func(fd int) error {
+			return unix.SyncFileRange(fd, h.offset, h.room(), unix.SYNC_FILE_RANGE_WRITE)
+		})
 	}
 	return nil
 }

@@ -22,10 +22,11 @@ func (c *Cluster) remove(from, node int) error {
 }
 
 func (c *Cluster) setReplicas(ctx context.Context, setting string) error {
-	return c.Client(1).Mutate(ctx, dc.MetaGroup, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
+	call := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
 		_, err := dcpb.NewMetaClient(cc).Replicas(ctx, &dcpb.ReplicasRequest{Header: h, Setting: setting})
 		return err
-	})
+	}
+	return c.Client(1).Mutate(ctx, dc.MetaGroup, call)
 }
 
 func (c *Cluster) waitTolerance(failures uint32) {

@@ -23,7 +23,8 @@ func MayCall(rules *policy.Rules, task dc.Principal, spec *jobspec.Spec, method 
 	switch {
 	case method == cutpb.Schedules_Begin_FullMethodName:
 		return ofCluster && task.Job == Name
-	case strings.HasPrefix(method, "/"+cutpb.Backup_ServiceDesc.ServiceName+"/"), method == dcpb.Disks_List_FullMethodName:
+	case strings.HasPrefix(method, "/"+cutpb.Backup_ServiceDesc.ServiceName+"/"),
+		method == dcpb.Disks_List_FullMethodName:
 		asSubmitted := task.UID == 0 || task.UID == submitter // `user` in a spec gives up the submitter's rights
 		return ofCluster || asSubmitted && rules.DecideUser(submitter, dc.VerbAdmin, "").Allow
 	}

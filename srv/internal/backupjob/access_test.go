@@ -40,7 +40,9 @@ func TestWhichTasksMayMakeBackups(t *testing.T) {
 		{"not-the-schedule", 0, 0, host, cutpb.Schedules_Begin_FullMethodName, false},
 		{"another-call", 0, 0, host, dcpb.Admin_Token_FullMethodName, false},
 	} {
-		task := dc.Principal{UID: tt.uid, Job: tt.job, Via: &dc.Delegation{Subject: tt.submitter, JobID: 1, Believed: true}}
+		task := dc.Principal{
+			UID: tt.uid, Job: tt.job, Via: &dc.Delegation{Subject: tt.submitter, JobID: 1, Believed: true},
+		}
 		if got := MayCall(rules, task, tt.spec, tt.method); got != tt.want {
 			t.Errorf("job %s calls %s: %v, want %v", tt.job, tt.method, got, tt.want)
 		}

@@ -184,7 +184,9 @@ func (s *Service) Show(ctx context.Context, _ *cutpb.ScheduleRequest) (*cutpb.Sc
 	}
 	found.Sealed = nil
 	last, current := latestRuns(j, runs)
-	status := &cutpb.ScheduleStatus{Schedule: found.Schedule, Job: Name, Last: describe(last), Current: describe(current)}
+	status := &cutpb.ScheduleStatus{
+		Schedule: found.Schedule, Job: Name, Last: describe(last), Current: describe(current),
+	}
 	if j.Phase == work.Job_RUNNING {
 		status.NextMs = found.nextMs(j)
 	}
