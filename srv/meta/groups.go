@@ -74,12 +74,7 @@ func (s *Service) groupsOf(ctx context.Context, kind string, h *dcpb.Header, wan
 
 // wholeGroups lists by kind those that have all their voters. A new group begins on one node: what it acknowledged then would be on one disk.
 func (v *view) wholeGroups() map[string][]uint64 {
-	members := 0
-	for _, n := range v.nodes {
-		if n.member() {
-			members++
-		}
-	}
+	members := v.fullMembers()
 	groups := map[string][]uint64{}
 	for _, g := range v.groups {
 		if kind, _, _ := strings.Cut(g.name, "/"); g.settled && len(g.desired) >= min(g.want, members) {

@@ -97,10 +97,8 @@ func (n *Node) describeCall(method string, req proto.Message) string {
 		words = append(words, describeFields("", req.ProtoReflect())...)
 	}
 	if byID, ok := req.(interface{ GetNode() uint64 }); ok {
-		for _, rec := range n.directory.snapshot().Nodes {
-			if rec.Id == byID.GetNode() {
-				words = append(words, "node.name="+rec.Name)
-			}
+		if rec, known := n.directory.node(dc.NodeID(byID.GetNode())); known {
+			words = append(words, "node.name="+rec.Name)
 		}
 	}
 	return strings.Join(words, " ")
