@@ -37,3 +37,31 @@ func TestBalancingPassesOverWhatCannotMove(t *testing.T) {
 		}
 	})
 }
+
+// Under writes, each look at the status starts a count.
+func TestCountingDoesNotHoldBalancingUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const blocks = 400
+		cfg := datatest.HollowConfig{Rate: 2 * datatest.HollowBlockBytes}
+		for n := range dc.NodeID(4) {
+			m := datatest.HollowMember(n + 1)
+			m.Store.Free = 2 * blocks * datatest.HollowBlockBytes
+			cfg.Members = append(cfg.Members, m)
+		}
+		h := hollow(t, 0, blocks, cfg, on(1, 2, 3))
+		for left(h, blocks, 4) == 0 {
+			time.Sleep(time.Second)
+		}
+		for i := range 200 {
+			err := h.Commit(1, func(int) (file.BlockID, []dc.NodeID) { return hollowID(blocks + i), on(1, 2, 3)(i) })
+			if err != nil {
+				t.Fatal(err)
+			}
+			h.Status()
+			time.Sleep(300 * time.Millisecond)
+		}
+		if moved := h.Status().Done; moved < 100 {
+			t.Errorf("%d blocks have moved in a minute, want about 120", moved)
+		}
+	})
+}

@@ -62,6 +62,11 @@ func (c *Manager) enqueue(h held) {
 		c.retryLaterLocked(h.Block) // h may be older than the finding that the copy is bad
 	}
 	t, ok := c.planNow(h)
+	if !ok && old != nil && old.class == classBalance { // that the block needs nothing does not cancel its move
+		if t, ok = c.shift(h, old.shiftFrom, old.shiftTo); ok {
+			h.shiftFrom, h.shiftTo = old.shiftFrom, old.shiftTo
+		}
+	}
 	h.awaited = h.awaited || old != nil && old.awaited
 	if old != nil && ok && old.class == t.class && old.awaited == h.awaited { // it keeps its place
 		old.held = h
