@@ -324,7 +324,8 @@ func (d *Data) ListBlocks(ctx context.Context, n dc.NodeID, after file.BlockID, 
 
 // CollectBlocks has a node delete what no file references and what is surplus.
 func (d *Data) CollectBlocks(ctx context.Context, n dc.NodeID) (deleted int, err error) {
-	err = d.onBlocks(ctx, n, fetchTimeout, func(ctx context.Context, s dcpb.BlockClient, h *dcpb.Header) error {
+	const timeout = time.Hour // the node goes through all its blocks
+	err = d.onBlocks(ctx, n, timeout, func(ctx context.Context, s dcpb.BlockClient, h *dcpb.Header) error {
 		out, err := s.Collect(ctx, &dcpb.BlockCollectRequest{Header: h})
 		deleted = int(out.GetDeleted())
 		return err

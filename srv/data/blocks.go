@@ -18,8 +18,13 @@ import (
 )
 
 const (
-	maxPuts        = 16          // blocks being received at once; more wait
-	maxPasses      = maxPuts / 2 // blocks being passed on at once, so that a head that stops leaves its tail room; more are left to their writers
+	// A node receives as many blocks at once as fit into a part of its memory, within these bounds. More wait.
+	minPuts, maxPuts = 16, 256
+	putMemoryParts   = 64
+	// maxPasses is how many blocks are passed on at once, so that a head that stops leaves room on the smallest tail.
+	// More are left to their writers.
+	maxPasses = minPuts / 2
+
 	maxReadBytes   = 1 * dc.MiB
 	collectPage    = 512
 	maxUnwanted    = 1 << 18               // that one scan remembers; more wait for a later one
@@ -46,8 +51,8 @@ type blockStore interface {
 type Blocks struct {
 	dcpb.UnimplementedBlockServer
 	store  blockStore
-	puts   chan struct{}
-	passes chan struct{}
+	puts   chan struct{} // blocks being received
+	passes chan struct{} // blocks being passed on
 	opened time.Time
 	peers  Peers // nil until SetPeers
 	kept   kept
@@ -65,8 +70,9 @@ func NewBlocks(store *block.Store) *Blocks { return newBlocks(store) }
 func NewBlocksOfSet(set *block.Set) *Blocks { return newBlocks(set) }
 
 func newBlocks(store blockStore) *Blocks {
+	puts := min(max(fitInMemory(dc.MaxBlockBytes, putMemoryParts), minPuts), maxPuts)
 	return &Blocks{
-		store: store, puts: make(chan struct{}, maxPuts), passes: make(chan struct{}, maxPasses), opened: time.Now(),
+		store: store, puts: make(chan struct{}, puts), passes: make(chan struct{}, maxPasses), opened: time.Now(),
 		retain: func(file.BlockID) bool { return false },
 	}
 }

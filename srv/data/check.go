@@ -33,8 +33,10 @@ const (
 	// Of names that lie in two groups, so many are asked about at once, and each so often before it counts as wrong.
 	halvesAtOnce = 16
 	halvesAsked  = 4
-	// checkBlocksAtOnce is how many blocks one pass over all extents counts.
+	// One pass over all extents counts as many blocks as fit into a part of the memory, and at least checkBlocksAtOnce.
 	checkBlocksAtOnce = 1 << 20
+	checkMemoryParts  = 16
+	countedBlockBytes = 64
 )
 
 // Check checks a page of a part. Each page is of one moment, so what changes meanwhile is not taken for wrong.
@@ -65,7 +67,7 @@ func (s *Service) Check(ctx context.Context, q *dcpb.DataCheckRequest) (*dcpb.Da
 func (s *Service) checkRows(ctx context.Context, r replica.Replica, q *dcpb.DataCheckRequest) (*dcpb.DataCheckReply, error) {
 	out := &dcpb.DataCheckReply{}
 	from := uint64(0)
-	if q.Part != checkEntries && len(q.From) == 8 {
+	if q.Part != checkEntries && len(q.From) >= 8 {
 		from = binary.BigEndian.Uint64(q.From)
 	}
 	var found []data.Finding
@@ -80,10 +82,10 @@ func (s *Service) checkRows(ctx context.Context, r replica.Replica, q *dcpb.Data
 		case checkEntries:
 			out.Next, n, found = data.CheckEntries(rd, q.From, checkPage)
 		case checkReferences:
-			parts := data.BlockCount(rd)/checkBlocksAtOnce + 1
-			n, found = data.CheckReferences(rd, int(from), parts)
-			if int(from)+1 < parts {
-				out.Next = binary.BigEndian.AppendUint64(nil, from+1)
+			passes := referencePasses(rd, q.From)
+			n, found = data.CheckReferences(rd, int(from), passes)
+			if int(from)+1 < passes {
+				out.Next = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, from+1), uint64(passes))
 			}
 		}
 		out.Checked = uint64(n)
@@ -109,6 +111,18 @@ func (s *Service) checkRows(ctx context.Context, r replica.Replica, q *dcpb.Data
 		out.Findings = append(out.Findings, told)
 	}
 	return out, nil
+}
+
+// referencePasses returns in how many passes the references are checked. The first pass decides, since with another
+// number the later ones would leave blocks out. So the cursor has the next pass, and then that number.
+func referencePasses(rd storage.Reader, cursor []byte) int {
+	switch len(cursor) {
+	case 16:
+		return max(int(binary.BigEndian.Uint64(cursor[8:])), 1)
+	case 8: // from a leader of 0.13, which in turn takes the longer cursor for none and begins again
+		return data.BlockCount(rd)/checkBlocksAtOnce + 1
+	}
+	return data.BlockCount(rd)/max(fitInMemory(countedBlockBytes, checkMemoryParts), checkBlocksAtOnce) + 1
 }
 
 // confirm leaves out the findings that other groups refute. Each directory whose parent is in another group comes by

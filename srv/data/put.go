@@ -52,14 +52,16 @@ func (b *Blocks) PutSmall(_ context.Context, q *dcpb.BlockPutRequest) (*dcpb.Blo
 	return &dcpb.BlockPutReply{Synced: q.Sync}, err
 }
 
-// receive takes one of maxPuts for as long as this node is at work, not while it waits for the next: two nodes could wait for each other.
+// receive takes one of b.puts for as long as this node is at work, not while it waits for the next: two nodes could
+// wait for each other.
 func (b *Blocks) receive(stream putStream, p *passing) error {
 	const op = "block.put"
 	select {
 	case b.puts <- struct{}{}:
 		defer func() { <-b.puts }()
 	case <-stream.Context().Done():
-		return dc.Errorf(dc.Unavailable, op, "", "the node is receiving %d blocks already: %w", maxPuts, stream.Context().Err())
+		return dc.Errorf(dc.Unavailable, op, "", "the node is receiving %d blocks already: %w",
+			cap(b.puts), stream.Context().Err())
 	}
 	first, err := stream.Recv()
 	if err != nil {

@@ -1,9 +1,11 @@
 package maintain
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -11,15 +13,18 @@ import (
 	"missingos/srv/data"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
 
 const (
-	// checkPageTimeout bounds one page of a check; the one that counts all extents takes longest.
-	checkPageTimeout = 10 * time.Minute
+	// A page of a check may read all rows of a group. It has checkPageTimeout, as long as the groups answer another call
+	// after each checkProbeEvery.
+	checkPageTimeout = 24 * time.Hour
+	checkProbeEvery  = 10 * time.Minute
 	// answerTimeout bounds the other calls of a command whose own limit is hours, so that it ends without a majority.
 	answerTimeout = time.Minute
-	checkListed   = 512 // blocks of a node's store that are looked up at a time
+	checkListed   = 512 // blocks of a node's store that are looked up, or reported, at a time
 )
 
 type admin struct {
@@ -73,9 +78,7 @@ func (a *admin) DataMove(ctx context.Context, req *dcpb.DataMoveRequest) (*dcpb.
 // DataCheck checks files and blocks part by part.
 func (a *admin) DataCheck(req *dcpb.AdminDataCheckRequest, out grpc.ServerStreamingServer[dcpb.AdminDataCheckReply]) error {
 	ctx := dc.WithPrincipal(out.Context(), dc.System(a.n.ID))
-	groups, err := inTime(ctx, func(ctx context.Context) ([]*dcpb.DataSpaceReply, error) {
-		return a.n.Files.Groups(ctx, false)
-	})
+	groups, err := inTime(ctx, a.groups)
 	if err != nil {
 		return err
 	}
@@ -96,6 +99,10 @@ func (a *admin) DataCheck(req *dcpb.AdminDataCheckRequest, out grpc.ServerStream
 	return nil
 }
 
+func (a *admin) groups(ctx context.Context) ([]*dcpb.DataSpaceReply, error) {
+	return a.n.Files.Groups(ctx, false)
+}
+
 // inTime gives a call answerTimeout.
 func inTime[T any](ctx context.Context, call func(context.Context) (T, error)) (T, error) {
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
@@ -111,9 +118,7 @@ func (a *admin) checkPart(ctx context.Context, groups int, part string, req *dcp
 		return out.Send(&dcpb.AdminDataCheckReply{Part: part, Checked: checked, Findings: []*dcpb.DataFinding{f}})
 	}
 	for group := 0; ; {
-		page, cancel := context.WithTimeout(ctx, checkPageTimeout)
-		r, err := a.n.Files.Check(page, group, q)
-		cancel()
+		r, err := a.checkPage(ctx, group, q)
 		if err != nil {
 			return err
 		}
@@ -138,6 +143,28 @@ func (a *admin) checkPart(ctx context.Context, groups int, part string, req *dcp
 		}
 		q.From = r.Next
 	}
+}
+
+// checkPage has a group check one page, and gives up if the groups stop answering meanwhile.
+func (a *admin) checkPage(ctx context.Context, group int, q *dcpb.DataCheckRequest) (*dcpb.DataCheckReply, error) {
+	ctx, cancel := context.WithTimeout(ctx, checkPageTimeout)
+	var probing sync.WaitGroup
+	var silent error
+	probing.Go(func() {
+		defer cancel()
+		for silent == nil && retry.Sleep(ctx, checkProbeEvery) {
+			if _, err := inTime(ctx, a.groups); ctx.Err() == nil {
+				silent = err
+			}
+		}
+	})
+	reply, err := a.n.Files.Check(ctx, group, q)
+	cancel()
+	probing.Wait()
+	if err != nil {
+		return nil, cmp.Or(silent, err)
+	}
+	return reply, nil
 }
 
 // checkStore looks for blocks in a node's store that should not be there.
@@ -194,5 +221,16 @@ func (a *admin) checkStore(ctx context.Context, s *dcpb.DataStore, repair bool, 
 			}
 		}
 	}
-	return out.Send(reply)
+	return sendInParts(out, reply)
+}
+
+// sendInParts keeps each message small: a node that was dead may have millions of surplus copies.
+func sendInParts(out grpc.ServerStreamingServer[dcpb.AdminDataCheckReply], last *dcpb.AdminDataCheckReply) error {
+	for ; len(last.Findings) > checkListed; last.Findings = last.Findings[checkListed:] {
+		part := &dcpb.AdminDataCheckReply{Part: last.Part, Checked: last.Checked, Findings: last.Findings[:checkListed]}
+		if err := out.Send(part); err != nil {
+			return err
+		}
+	}
+	return out.Send(last)
 }

@@ -43,9 +43,7 @@ func (a *admin) nameFiles(ctx context.Context, group int, u unreadable, send fun
 		if len(kind.ids) == 0 {
 			continue
 		}
-		page, cancel := context.WithTimeout(ctx, checkPageTimeout)
-		r, err := a.n.Files.Check(page, group, &dcpb.DataCheckRequest{Part: data.CheckFiles, From: kind.ids})
-		cancel()
+		r, err := a.checkPage(ctx, group, &dcpb.DataCheckRequest{Part: data.CheckFiles, From: kind.ids})
 		if errors.Is(err, dc.Invalid) { // an earlier leader does not know the part
 			return nil
 		} else if err != nil {
