@@ -37,6 +37,9 @@ NODES ?= 3
 MOUNT ?= $(shell [ "$$(id -u)" = 0 ] && echo /dc || echo $(DIR)/dc)
 # How long `make soak` starts new runs.
 FOR ?= 30m
+# What the cluster of `make soak-size` holds: small files, and MiB of large ones.
+FILES ?= 5000000
+MEGABYTES ?= 10240
 TOOL := $(GO) tool -modfile=tests/tools/go.mod
 APICHECK := $(GO) -C tests/tools run ./apicheck
 # The release that `make api-baseline`, `make compat-fixture` and `make restart-fixture` record.
@@ -71,7 +74,7 @@ LONG_ALONE := missingos/tests/bench/groups $(QUIET)
 .PHONY: help deps build build-node up down demo check test test-all stress race test-long lint gen timed
 .PHONY: test-core test-sim test-tour test-packages test-s3 test-race test-unraced test-daemons test-script test-quiet
 .PHONY: deps-mount long-compute long-daemons long-packages api-baseline compat-fixture restart-fixture
-.PHONY: test-plain soak share install uninstall package test-package
+.PHONY: test-plain soak soak-size share install uninstall package test-package
 .PHONY: bench bench-cell bench-groups bench-scale bench-size bench-peers clean
 
 help: ## this text
@@ -201,6 +204,10 @@ test-long: build ## every test with its long schedule and new seeds, and program
 soak: deps ## the model test with new seeds, for as long as FOR says (needs root)
 	@[ "$$(id -u)" = 0 ] || { echo "make soak needs root" >&2; exit 1; }
 	DC_SOAK='$(FOR)' $(TEST) -v -timeout 0 ./tests/model -run '^TestModel$$'
+
+soak-size: deps ## a cluster with FILES and MEGABYTES loses a disk, replaces a node and gains one (needs root)
+	@[ "$$(id -u)" = 0 ] || { echo "make soak-size needs root" >&2; exit 1; }
+	$(TEST) -v -timeout 0 ./tests/size -files $(FILES) -megabytes $(MEGABYTES)
 
 # These only compute, so they take the processor time that the others leave.
 long-compute:
