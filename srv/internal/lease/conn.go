@@ -18,7 +18,7 @@ type Conn struct {
 	table   *Table
 
 	until   time.Time
-	held    map[file.Ino]struct{}
+	held    map[file.Ino]int // its position in the table's list of the inode's holders
 	ended   bool
 	stopped bool          // its stream is at its end
 	gone    chan struct{} // closed when it has ended
@@ -48,7 +48,7 @@ func (t *Table) Connect(session, replaces uint64, unheard func(c *Conn, inos []f
 		return nil, dc.Errorf(dc.NotLeader, "lease", "", "this node does not lead the group")
 	}
 	c := &Conn{
-		ID: rand.Uint64() | 1, Session: session, table: t, until: time.Now().Add(t.ttl), held: map[file.Ino]struct{}{},
+		ID: rand.Uint64() | 1, Session: session, table: t, until: time.Now().Add(t.ttl), held: map[file.Ino]int{},
 		gone: make(chan struct{}), kick: make(chan struct{}, 1), unheard: unheard,
 	}
 	if old := t.conns[replaces]; old != nil && old.Session == session {
@@ -153,23 +153,24 @@ func (c *Conn) Grant(since uint64, inos ...file.Ino) (refused []uint64) {
 			refused = append(refused, uint64(ino))
 			continue
 		}
-		c.held[ino] = struct{}{}
+		c.held[ino] = len(t.held[ino])
 		t.held[ino] = append(t.held[ino], c)
 	}
 	return refused
 }
 
 func (c *Conn) dropLocked(ino file.Ino) {
-	if _, ok := c.held[ino]; !ok {
+	at, ok := c.held[ino]
+	if !ok {
 		return
 	}
 	delete(c.held, ino)
 	t := c.table
 	list := t.held[ino]
-	if i := slices.Index(list, c); i >= 0 {
-		list[i] = list[len(list)-1]
-		list = list[:len(list)-1]
+	if last := list[len(list)-1]; last != c {
+		list[at], last.held[ino] = last, at
 	}
+	list = list[:len(list)-1]
 	if len(list) == 0 {
 		delete(t.held, ino)
 	} else {

@@ -81,7 +81,7 @@ func (t *Table) Lead() {
 	defer t.mu.Unlock()
 	now := time.Now()
 	t.leading, t.succession = true, succession{reclaimed: map[uint64]bool{}}
-	t.heir = &Conn{table: t, until: now.Add(t.ttl), held: map[file.Ino]struct{}{}, gone: make(chan struct{})}
+	t.heir = &Conn{table: t, until: now.Add(t.ttl), held: map[file.Ino]int{}, gone: make(chan struct{})}
 	c := &change{done: make(chan struct{}), holders: 1}
 	if now.Sub(t.changed.lossy) < 2*t.ttl { // 2 TTL: see docs/design/mount.md#leases
 		c.inos = []file.Ino{everything}

@@ -269,3 +269,27 @@ func TestAConnectionThatIsReplacedHoldsNothing(t *testing.T) {
 		}
 	})
 }
+
+func TestAChangeRevokesTheHoldersThatRemain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := leading(t)
+		conns := make([]*lease.Conn, 6)
+		for i := range conns {
+			conns[i] = connect(t, x)
+			grant(t, x, conns[i], 5)
+		}
+		gone := []int{1, 5, 3} // the second has taken the first one's position, and the third is the last by then
+		for _, i := range gone {
+			if _, err := x.Connect(7, conns[i].ID, nil); err != nil {
+				t.Fatal(err)
+			}
+		}
+		x.Applying(0, []file.Ino{5})
+		x.Applied()
+		for i, c := range conns {
+			if told, _ := c.Told(); (len(told) == 0) != slices.Contains(gone, i) {
+				t.Errorf("holder %d is told %v", i, told)
+			}
+		}
+	})
+}
