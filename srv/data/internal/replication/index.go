@@ -3,6 +3,7 @@ package replication
 import (
 	"context"
 	"slices"
+	"sort"
 	"sync"
 
 	"missingos/srv/dc"
@@ -14,8 +15,9 @@ import (
 )
 
 const (
-	indexPage = 2048 // rows that are read at a time to build the index
-	chunkBits = 16   // the low bits of a sequence number, in which the ids of a chunk differ
+	indexPage     = 2048 // rows that are read at a time to build the index
+	chunkBits     = 16   // the low bits of a sequence number, in which the ids of a chunk differ
+	maxPageChunks = 256  // a page of a blockSet that has more is split
 )
 
 // blockIndex lists the blocks of each node. It lives in the leader's memory: a new leader builds it from the block
@@ -74,7 +76,7 @@ func (x *blockIndex) apply(e data.Placed) {
 func (x *blockIndex) applyLocked(e data.Placed) {
 	for _, n := range e.Was {
 		if set := x.nodes[dc.NodeID(n)]; set != nil && !slices.Contains(e.Now, n) {
-			if set.remove(e.Block); len(set.chunks) == 0 {
+			if set.remove(e.Block); len(set.pages) == 0 {
 				delete(x.nodes, dc.NodeID(n))
 			}
 		}
@@ -111,52 +113,94 @@ func (x *blockIndex) list(n dc.NodeID, after file.BlockID, limit int) (ids []fil
 	return ids, len(ids) < limit
 }
 
-// blockSet is an ordered set of block ids. A writer numbers its blocks in sequence and gives them to few nodes, so
-// most ids share a chunk with many others and take two bytes.
-type blockSet struct{ chunks []blockChunk }
+// blockSet is an ordered set of block ids. A member numbers its blocks in sequence and gives them to few nodes, so
+// most ids share a chunk with many others and take two bytes. A worker's ids are random, and each is a chunk. The
+// chunks are therefore divided into pages, so that a change on the apply path shifts only a few.
+type blockSet struct{ pages []chunkPage } // in order; none is empty
+
+// pageOf returns the page that has an id's chunk or would take it, or 0 if there is none.
+func (s *blockSet) pageOf(id file.BlockID) int {
+	after := sort.Search(len(s.pages), func(i int) bool { return s.pages[i].chunks[0].base.Compare(id) > 0 })
+	return max(after-1, 0)
+}
+
+func (s *blockSet) add(id file.BlockID) {
+	at := s.pageOf(id)
+	if len(s.pages) == 0 {
+		s.pages = []chunkPage{{}}
+	}
+	s.pages[at].add(id)
+	if chunks := s.pages[at].chunks; len(chunks) > maxPageChunks {
+		lower, upper := slices.Clone(chunks[:len(chunks)/2]), slices.Clone(chunks[len(chunks)/2:])
+		s.pages = slices.Replace(s.pages, at, at+1, chunkPage{lower}, chunkPage{upper})
+	}
+}
+
+func (s *blockSet) remove(id file.BlockID) {
+	if len(s.pages) == 0 {
+		return
+	}
+	at := s.pageOf(id)
+	page := &s.pages[at]
+	page.remove(id)
+	if len(page.chunks) == 0 {
+		s.pages = slices.Delete(s.pages, at, at+1)
+	} else if len(page.chunks) < cap(page.chunks)/4 { // ids hold the time, so an old page never fills again
+		page.chunks = slices.Clone(page.chunks)
+	}
+}
+
+func (s *blockSet) after(id file.BlockID, limit int) (ids []file.BlockID) {
+	for at := s.pageOf(id); at < len(s.pages) && len(ids) < limit; at++ {
+		ids = append(ids, s.pages[at].after(id, limit-len(ids))...)
+	}
+	return ids
+}
+
+type chunkPage struct{ chunks []blockChunk } // in order
 
 type blockChunk struct {
 	base file.BlockID // with the low bits zero
 	low  []uint16     // sorted, never empty
 }
 
-func (s *blockSet) find(id file.BlockID) (base file.BlockID, at int, found bool) {
+func (p *chunkPage) find(id file.BlockID) (base file.BlockID, at int, found bool) {
 	base = id
 	base.Seq = id.Seq >> chunkBits << chunkBits
-	at, found = slices.BinarySearchFunc(s.chunks, base, func(c blockChunk, base file.BlockID) int {
+	at, found = slices.BinarySearchFunc(p.chunks, base, func(c blockChunk, base file.BlockID) int {
 		return c.base.Compare(base)
 	})
 	return base, at, found
 }
 
-func (s *blockSet) add(id file.BlockID) {
-	base, at, found := s.find(id)
+func (p *chunkPage) add(id file.BlockID) {
+	base, at, found := p.find(id)
 	if !found {
-		s.chunks = slices.Insert(s.chunks, at, blockChunk{base: base})
+		p.chunks = slices.Insert(p.chunks, at, blockChunk{base: base})
 	}
-	c := &s.chunks[at]
+	c := &p.chunks[at]
 	if i, found := slices.BinarySearch(c.low, uint16(id.Seq)); !found {
 		c.low = slices.Insert(c.low, i, uint16(id.Seq))
 	}
 }
 
-func (s *blockSet) remove(id file.BlockID) {
-	_, at, found := s.find(id)
+func (p *chunkPage) remove(id file.BlockID) {
+	_, at, found := p.find(id)
 	if !found {
 		return
 	}
-	c := &s.chunks[at]
+	c := &p.chunks[at]
 	if i, found := slices.BinarySearch(c.low, uint16(id.Seq)); found {
 		c.low = slices.Delete(c.low, i, i+1)
 	}
 	if len(c.low) == 0 {
-		s.chunks = slices.Delete(s.chunks, at, at+1)
+		p.chunks = slices.Delete(p.chunks, at, at+1)
 	}
 }
 
-func (s *blockSet) after(id file.BlockID, limit int) (ids []file.BlockID) {
-	base, at, _ := s.find(id)
-	for _, c := range s.chunks[at:] {
+func (p *chunkPage) after(id file.BlockID, limit int) (ids []file.BlockID) {
+	base, at, _ := p.find(id)
+	for _, c := range p.chunks[at:] {
 		low := c.low
 		if c.base == base {
 			i, found := slices.BinarySearch(low, uint16(id.Seq))

@@ -3,11 +3,14 @@ package replication
 import (
 	"cmp"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"testing"
+	"time"
 
 	"pgregory.net/rapid"
 
+	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/replica"
 	"missingos/storage"
@@ -38,6 +41,32 @@ func TestBlockSetIsAnOrderedSet(t *testing.T) {
 			},
 		})
 	})
+}
+
+func TestBlockSetStaysOrderedAcrossPages(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 2))
+	var set blockSet
+	var ids []file.BlockID
+	for _, i := range random.Perm(16 * maxPageChunks) { // two in each chunk
+		id := file.BlockID{Node: 1, Seq: uint64(i) << (chunkBits - 1)}
+		set.add(id)
+		ids = append(ids, id)
+	}
+	for ; len(ids) > 0; ids = ids[:len(ids)/2] {
+		var got []file.BlockID
+		for page := set.after(file.BlockID{}, 7); len(page) > 0; page = set.after(page[len(page)-1], 7) {
+			got = append(got, page...)
+		}
+		if !slices.Equal(got, slices.SortedFunc(slices.Values(ids), file.BlockID.Compare)) {
+			t.Fatalf("got %d ids, want %d in order", len(got), len(ids))
+		}
+		for _, id := range ids[len(ids)/2:] {
+			set.remove(id)
+		}
+	}
+	if len(set.pages) != 0 {
+		t.Errorf("%d pages are left", len(set.pages))
+	}
 }
 
 func TestTheIndexKeepsChangesMadeWhileItIsBuilt(t *testing.T) {
@@ -94,5 +123,21 @@ func TestGroupsShareTheRateOfANode(t *testing.T) {
 		if c.groups.Store(groups); c.nodeRate(1) != want {
 			t.Errorf("with %d groups each has %d, want %d", groups, c.nodeRate(1), want)
 		}
+	}
+}
+
+// BenchmarkWorkersBlocks adds and removes an id among 500,000 of workers, each of which is a chunk of its own.
+func BenchmarkWorkersBlocks(b *testing.B) {
+	const workers, each = 2000, 250
+	var set blockSet
+	for n := range dc.NodeID(workers) {
+		for second := range int64(each) {
+			set.add(file.WorkerBlockID(n, time.Unix(second, 0), 0))
+		}
+	}
+	for n := dc.NodeID(0); b.Loop(); n = (n + 997) % workers {
+		id := file.WorkerBlockID(n, time.Unix(each, 0), 0)
+		set.add(id)
+		set.remove(id)
 	}
 }
