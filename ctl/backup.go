@@ -57,6 +57,7 @@ func backupCommands() []*Command {
 			},
 			Run: abandonable(runBackupPrune),
 		},
+		writePacksCommand(),
 	}
 }
 
@@ -274,8 +275,12 @@ func (e *Env) showBackupProgress(doing, before string, p *backup.Progress) (stop
 				continue
 			}
 			total = max(total, now)
-			e.showLine(fmt.Sprintf("%s: %s of %s (%d%%), %s/s",
-				doing, backupSize(now), backupSize(total), 100*now/total, backupSize(now-last)))
+			line := fmt.Sprintf("%s: %s of %s (%d%%), %s/s",
+				doing, backupSize(now), backupSize(total), 100*now/total, backupSize(now-last))
+			if writers := p.Writers.Load(); writers > 0 {
+				line += fmt.Sprintf(", %d writers", writers)
+			}
+			e.showLine(line)
 			last = now
 		}
 	})

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"runtime/debug"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -38,12 +39,14 @@ const (
 
 type createOptions struct {
 	pruneOptions
-	recipients []string
-	path       string // empty for the whole cluster
-	rate       int64
-	full       bool
-	startOver  bool
-	schedule   *cutpb.Schedule // nil unless this is one of its runs
+	recipients  []string
+	path        string // empty for the whole cluster
+	rate        int64
+	writers     int // 0 if not given
+	full        bool
+	startOver   bool
+	schedule    *cutpb.Schedule   // nil unless this is one of its runs
+	credentials map[string]string // of that schedule, for S3
 
 	resumable bool // the destination has been locked, and the backup is not yet made
 }
@@ -57,7 +60,7 @@ func backupCreateCommand() *Command {
 			"`dcd restore` makes a new cluster from a backup.\n" + destinationHelp + " It must be new, empty, " +
 			"or hold backups of this cluster with the same recipients. It warns when it starts a destination " +
 			"on one of the node's own disks, or one whose backups have vanished. If those were on another disk, which " +
-			"is then probably not mounted, it fails.\n" +
+			"is then probably not mounted, it fails.\n" + writersHelp + "\n" +
 			"With --path it stores one directory of /dc/data, without snapshots and trashes, in a DEST of its own. " +
 			"Only `dcctl backup restore` restores that, and `dcctl doctor` does not count it. It keeps the rows " +
 			"that it needs in $TMPDIR or /var/tmp.",
@@ -95,6 +98,13 @@ func (o *createOptions) addWriterFlags(fs *flag.FlagSet) {
 			o.rate, err = parseRate(word)
 			return err
 		})
+	fs.Func("writers", "write from at most `N` members, whatever the size; 1 uses one process",
+		func(word string) (err error) {
+			if o.writers, err = strconv.Atoi(word); err != nil || o.writers < 1 {
+				return errors.New("the number of writers must be at least 1")
+			}
+			return nil
+		})
 	fs.BoolVar(&o.startOver, "new", false, "accept that the backups in DEST are gone, or that it is on this node's disk")
 }
 
@@ -114,6 +124,8 @@ type createdBackup struct {
 	Pruned  *backup.Pruned `json:"pruned,omitempty"`
 	// MissingFiles lack bytes in this backup.
 	MissingFiles []cut.File `json:"missing_files,omitempty"`
+	// Writers is the number of members that were chosen to write, unless one process wrote everything.
+	Writers int64 `json:"writers,omitzero"`
 }
 
 func runBackupCreate(ctx context.Context, env *Env, opts any, args []string) error {
@@ -122,7 +134,9 @@ func runBackupCreate(ctx context.Context, env *Env, opts any, args []string) err
 		return err
 	}
 	o := opts.(*createOptions)
-	if o.path != "" {
+	if o.path != "" && o.writers > 1 {
+		return usagef("one process writes a backup with --path; leave out --writers")
+	} else if o.path != "" {
 		if o.path, err = env.backupPath(o.path); err != nil {
 			return err
 		}
@@ -193,6 +207,8 @@ func (o *createOptions) create(
 	w, err := backup.OpenWriter(ctx, dest, backup.WriterConfig{
 		Cluster: cluster, Recipients: o.recipients, Wait: o.wait, Rate: o.rate, Full: o.full, Path: o.path,
 		Progress: &progress, Warn: env.warnOfBackup, MayStart: func() error { return source.mayStart(ctx, place) },
+		Writers:     o.writers,
+		FindWriters: func(ctx context.Context) ([]backup.PackWriter, error) { return source.findWriters(ctx, dest) },
 		Missing: func(id file.BlockID) {
 			if len(missing) < cut.MaxNamedBlocks {
 				missing = append(missing, source.clusterID(id))
@@ -215,7 +231,7 @@ func (o *createOptions) create(
 		return err
 	}
 	o.resumable = false
-	result := createdBackup{listedBackup: describeBackup(m, len(o.recipients) > 0)}
+	result := createdBackup{listedBackup: describeBackup(m, len(o.recipients) > 0), Writers: progress.Writers.Load()}
 	result.MissingFiles = env.nameMissingFiles(ctx, source.cut, o.path, missing)
 	source.close()
 	record := cut.Record{Time: m.Time, Destination: dest.String(), Name: m.ID, Bytes: m.Bytes(), OwnDisk: place.ownDisk}
@@ -290,8 +306,12 @@ func (o *createOptions) printCreated(env *Env, b createdBackup) error {
 	} else if o.schedule == nil && screen(env.Stdout) == nil && screen(env.Stderr) == nil {
 		return nil // cron mails whatever is printed
 	}
-	fmt.Fprintf(env.Stdout, "created %s: %s of data, wrote %s in %.1f s\n",
+	fmt.Fprintf(env.Stdout, "created %s: %s of data, wrote %s in %.1f s",
 		b.ID, backupSize(b.Bytes), backupSize(b.WrittenBytes), b.Seconds)
+	if b.Writers > 0 {
+		fmt.Fprintf(env.Stdout, " with %d writers", b.Writers)
+	}
+	fmt.Fprintln(env.Stdout)
 	if b.Pruned != nil {
 		printPruned(env, *b.Pruned)
 	}

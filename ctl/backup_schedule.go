@@ -42,6 +42,7 @@ func backupScheduleCommand() *Command {
 			"no login, and go on when you are removed. A directory is used from the members that find it at the same " +
 			"path now. The settings for S3 and the recipients are stored encrypted. A backup that fails or is missed " +
 			"raises an alert. Without arguments it shows the schedule and its last outcome.\n" + destinationHelp +
+			"\n" + writersHelp +
 			"\nWith plain tools, this starts a backup now: echo start > /dc/jobs/backup-schedule/ctl",
 		Example: "dcctl backup schedule /mnt/backups/dc --every 24h --keep 14\n" +
 			"dcctl backup schedule s3://backups/dc --at 03:00 --keep 14 --encrypt-to recipients.txt\n" +
@@ -64,7 +65,7 @@ func (o *scheduleOptions) check(args []string) error {
 	var hasSettings bool
 	o.flags.Visit(func(f *flag.Flag) {
 		hasSettings = hasSettings ||
-			slices.Contains([]string{"every", "at", "keep", "encrypt-to", "rate", "new"}, f.Name)
+			slices.Contains([]string{"every", "at", "keep", "encrypt-to", "rate", "writers", "new"}, f.Name)
 	})
 	switch _, badTime := time.Parse("15:04", o.at); {
 	case o.off && o.run, (o.off || o.run) && (hasSettings || len(args) > 0):
@@ -163,6 +164,7 @@ func (o *scheduleOptions) request(
 	return &cutpb.SetScheduleRequest{Secrets: secrets, Schedule: &cutpb.Schedule{
 		Destination: dest.String(), Repository: repo.ID(),
 		EverySeconds: int64(o.every / time.Second), At: o.at, Keep: int64(o.keep), Rate: o.rate,
+		Writers: int64(o.writers),
 	}}, nil
 }
 
@@ -210,6 +212,7 @@ func runScheduledBackup(ctx context.Context, env *Env) error {
 	o := createOptions{
 		pruneOptions: pruneOptions{keep: int(run.Schedule.Keep), wait: defaultBackupWait},
 		recipients:   run.Secrets.Recipients, rate: run.Schedule.Rate, schedule: run.Schedule,
+		writers: int(run.Schedule.Writers), credentials: run.Secrets.Variables,
 	}
 	if err = o.createIn(ctx, env, dest); err == exitMissingBlocks { // the last line of the log is shown as the cause
 		return errors.New("the backup is made, but lacks blocks that could not be read; see `dcctl data status`")

@@ -24,6 +24,7 @@ type shownSchedule struct {
 	At           string      `json:"at,omitempty"`
 	Keep         int64       `json:"keep,omitzero"`
 	Rate         int64       `json:"rate,omitzero"`
+	Writers      int64       `json:"writers,omitzero"`
 	Encrypted    bool        `json:"encrypted"`
 	Nodes        []string    `json:"nodes,omitempty"`
 	Next         time.Time   `json:"next,omitzero"`
@@ -45,7 +46,7 @@ func (e *Env) printSchedule(ctx context.Context, cc *grpc.ClientConn, status *cu
 	if s := status.Schedule; s != nil {
 		shown = shownSchedule{
 			On: true, Destination: s.Destination, EverySeconds: s.EverySeconds, At: s.At, Keep: s.Keep, Rate: s.Rate,
-			Encrypted: s.Encrypted, Nodes: s.Nodes, Problems: status.Problems,
+			Writers: s.Writers, Encrypted: s.Encrypted, Nodes: s.Nodes, Problems: status.Problems,
 			CurrentRun: e.describeRun(ctx, status.Job, status.Current),
 			LastRun:    e.describeRun(ctx, status.Job, status.Last),
 		}
@@ -112,6 +113,9 @@ func (s shownSchedule) text() string {
 	line("encrypted", encrypted)
 	if s.Rate > 0 {
 		line("rate", backupSize(s.Rate)+"/s")
+	}
+	if s.Writers > 0 {
+		line("writers", fmt.Sprint(s.Writers))
 	}
 	line("nodes", cmp.Or(strings.Join(s.Nodes, " "), "any full member"))
 	if s.LastBackup != nil {

@@ -58,7 +58,8 @@ type creation struct {
 	limiter rate.Limiter
 	key     []byte
 	// m begins as a copy of what the backup builds on, and ends as its manifest. In between it is the checkpoint.
-	m *Manifest
+	m           *Manifest
+	packWriters int // 0 while this process writes everything
 
 	started, checkpointTime time.Time
 	checkpointBytes         int64
@@ -293,12 +294,14 @@ func (c *creation) account(ctx context.Context, bytes int) error {
 }
 
 func (c *creation) checkpointDue() bool {
-	if c.up.written-c.checkpointBytes < checkpointCost*(c.checkpointSize-c.sizes.smallCheckpointBytes) {
+	// This process writes the checkpoints alone, so their cost is set against one writer's part.
+	written := (c.up.written - c.checkpointBytes) / int64(max(c.packWriters, 1))
+	if written < checkpointCost*(c.checkpointSize-c.sizes.smallCheckpointBytes) {
 		return false
 	}
 	delay := min(max(c.checkpointTime.Sub(c.started)/checkpointShare, minCheckpointDelay), maxCheckpointDelay)
 	bytes := min(max(c.checkpointBytes/checkpointShare, minCheckpointBytes), maxCheckpointBytes)
-	return c.up.written-c.checkpointBytes >= bytes || time.Since(c.checkpointTime) >= delay
+	return written >= bytes || time.Since(c.checkpointTime) >= delay
 }
 
 // saveCheckpoint stores m, all of whose objects must have been handed to the uploader.

@@ -5,6 +5,8 @@ import (
 	"io"
 	"slices"
 
+	"filippo.io/age"
+
 	"missingos/srv/cut"
 	"missingos/srv/dc"
 )
@@ -105,10 +107,58 @@ func (c *creation) joinBlocks(
 
 // A blockBatch is consecutive blocks of the cut. Those that are not reused go into one frame.
 type blockBatch struct {
-	blocks   []joinedBlock
-	newBytes int
-	buffers  *frameBuffers // nil if all are reused
-	frame    frame
+	blocks    []joinedBlock
+	newBytes  int
+	buffers   *frameBuffers // nil if all are reused
+	frame     frame
+	readBytes int // newBytes without the missing blocks
+
+	remote      *frameLocation // where a pack writer has stored the frame; buffers is then nil
+	remotePacks []Pack         // of the share that begins with this batch
+	endsShare   bool
+}
+
+func (batch *blockBatch) newBlocks() (blocks []*joinedBlock) {
+	for i := range batch.blocks {
+		if b := &batch.blocks[i]; b.stored.pack == "" {
+			blocks = append(blocks, b)
+		}
+	}
+	return blocks
+}
+
+// take adds the content of the next new block.
+func (batch *blockBatch) take(b *joinedBlock, data []byte) error {
+	if len(data) == 0 && b.Optional {
+		b.missing = true
+		return nil
+	} else if len(data) != b.Size {
+		return dc.Errorf(dc.Corrupt, "backup", "", "block %s has %d bytes instead of %d", b.ID, len(data), b.Size)
+	}
+	if batch.buffers == nil {
+		batch.buffers = bufferPool.Get().(*frameBuffers)
+		batch.buffers.content = batch.buffers.content[:0]
+	}
+	batch.buffers.content = appendBlock(batch.buffers.content, b.ID, data)
+	batch.readBytes += b.Size
+	return nil
+}
+
+func (batch *blockBatch) encode(recipients []age.Recipient) (err error) {
+	if batch.buffers != nil {
+		batch.frame, err = batch.buffers.encode(batch.buffers.content, recipients)
+	}
+	return err
+}
+
+// appendTo adds the frame to a pack, if there is one, and gives up its buffers.
+func (batch *blockBatch) appendTo(ctx context.Context, packs *objectWriter) (at frameLocation) {
+	if batch.buffers != nil {
+		at.pack, at.offset = packs.add(ctx, batch.frame)
+		at.length = frameHeaderBytes + len(batch.frame.payload)
+		bufferPool.Put(batch.buffers)
+	}
+	return at
 }
 
 // A blockWriter stores the new blocks in packs, and a layer of the index.
@@ -153,6 +203,10 @@ func (c *creation) storeBlocks(ctx context.Context, plan blockPlan) error {
 		}
 		return emit(batch)
 	}
+	if d := c.newDispatcher(ctx, plan); d != nil {
+		produce, c.packWriters = d.after(produce), len(d.writers)
+		c.cfg.Progress.Writers.Store(int64(c.packWriters))
+	}
 	if err := inOrder(ctx, produce, c.fetch, func(b *blockBatch) error { return w.add(ctx, b) }); err != nil {
 		return err
 	}
@@ -169,42 +223,37 @@ func (c *creation) storeBlocks(ctx context.Context, plan blockPlan) error {
 	return c.rebaseIndex(ctx)
 }
 
-// fetch reads a batch's new blocks and makes its frame.
-func (c *creation) fetch(ctx context.Context, batch *blockBatch) (err error) {
-	for i, b := range batch.blocks {
-		if b.stored.pack != "" {
-			continue
-		}
+// fetch reads a batch's new blocks and makes its frame, unless a pack writer has done so.
+func (c *creation) fetch(ctx context.Context, batch *blockBatch) error {
+	if batch.remote != nil {
+		return nil
+	}
+	for _, b := range batch.newBlocks() {
 		if err := c.account(ctx, b.Size); err != nil {
 			return err
 		}
 		data, err := c.source.ReadBlock(ctx, b.Block)
+		if err == nil {
+			err = batch.take(b, data)
+		}
 		if err != nil {
 			return err
-		} else if len(data) == 0 && b.Optional {
-			batch.blocks[i].missing, batch.newBytes = true, batch.newBytes-b.Size
-			continue
-		} else if len(data) != b.Size {
-			return dc.Errorf(dc.Corrupt, "backup", "", "block %s has %d bytes instead of %d", b.ID, len(data), b.Size)
 		}
-		if batch.buffers == nil {
-			batch.buffers = bufferPool.Get().(*frameBuffers)
-			batch.buffers.content = batch.buffers.content[:0]
-		}
-		batch.buffers.content = appendBlock(batch.buffers.content, b.ID, data)
 	}
-	if batch.buffers != nil {
-		batch.frame, err = batch.buffers.encode(batch.buffers.content, c.recipients)
-	}
-	return err
+	return batch.encode(c.recipients)
 }
 
 func (w *blockWriter) add(ctx context.Context, batch *blockBatch) error {
-	at := frameLocation{length: frameHeaderBytes + len(batch.frame.payload)}
-	if batch.buffers != nil {
-		at.pack, at.offset = w.packs.add(ctx, batch.frame)
-		w.packBytes[at.pack] += int64(batch.newBytes)
-		bufferPool.Put(batch.buffers)
+	var at frameLocation
+	if batch.remote != nil {
+		at = *batch.remote
+	} else {
+		at = batch.appendTo(ctx, &w.packs)
+		w.packBytes[at.pack] += int64(batch.readBytes)
+	}
+	for _, p := range batch.remotePacks {
+		w.m.Packs = append(w.m.Packs, p)
+		w.up.written += p.Size
 	}
 	for _, b := range batch.blocks {
 		if pack, ok := w.plan.sparse[b.superseded.pack]; ok && b.missing {
@@ -230,7 +279,7 @@ func (w *blockWriter) add(ctx context.Context, batch *blockBatch) error {
 		w.index.insert(ctx, f, row)
 		w.summary.add(f, rowBytes(row))
 	}
-	if batch.buffers == nil || !w.checkpointDue() {
+	if batch.buffers == nil && !batch.endsShare || !w.checkpointDue() {
 		return w.index.err
 	}
 	if err := w.flush(ctx); err != nil {

@@ -9,6 +9,7 @@ import (
 	mathrand "math/rand/v2"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"filippo.io/age"
@@ -44,6 +45,10 @@ type WriterConfig struct {
 	Missing func(file.BlockID)
 	// MayStart, if not nil, is asked before anything is written to a store that has no repository yet.
 	MayStart func() error
+	// FindWriters, if not nil, lists those that can store the source's blocks in place of this process.
+	FindWriters func(context.Context) ([]PackWriter, error)
+	// Writers is the most of them to use. With 1 this process stores everything, and 0 decides by the size.
+	Writers int
 }
 
 // A Writer creates and prunes backups. It holds the store's lock until it is closed. Use it from one goroutine.
@@ -53,6 +58,7 @@ type Writer struct {
 	recipients []age.Recipient
 	lock       store.Lock
 	sizes      sizes
+	warning    sync.Mutex // held while cfg.Warn runs
 }
 
 // OpenWriter locks the repository in a store, and creates it if the store is empty. If the store holds anything else,
@@ -160,6 +166,8 @@ func (w *Writer) putCatalog(ctx context.Context, ids []string) error {
 
 func (w *Writer) warn(format string, args ...any) {
 	if w.cfg.Warn != nil {
+		w.warning.Lock()
+		defer w.warning.Unlock()
 		w.cfg.Warn(fmt.Sprintf(format, args...))
 	}
 }

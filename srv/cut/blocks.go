@@ -19,6 +19,12 @@ type Block struct {
 	Optional bool
 }
 
+// Proto returns the block as requests name it.
+func (b Block) Proto() *cutpb.Block {
+	nodes := dc.ConvertIDs[uint64](b.Nodes)
+	return &cutpb.Block{Id: b.ID.Bytes(), Size: uint32(b.Size), Nodes: nodes, Optional: b.Optional}
+}
+
 // Blocks calls fn once for each block of the cut, in the order of their ids. It can be called again. An error of fn
 // ends the listing and is returned.
 func (c *Cut) Blocks(ctx context.Context, fn func(Block) error) error {
@@ -91,8 +97,6 @@ func (l *blockList) fill(ctx context.Context) error {
 // since the cut. Call it from several goroutines for speed. The error names the block if no node has an intact copy.
 // An optional block is then returned empty.
 func (c *Cut) ReadBlock(ctx context.Context, b Block) ([]byte, error) {
-	block := &cutpb.Block{Id: b.ID.Bytes(), Size: uint32(b.Size), Optional: b.Optional}
-	block.Nodes = dc.ConvertIDs[uint64](b.Nodes)
-	reply, err := call(ctx, c.client.ReadBlock, &cutpb.ReadBlockRequest{Block: block})
+	reply, err := call(ctx, c.client.ReadBlock, &cutpb.ReadBlockRequest{Block: b.Proto()})
 	return reply.GetData(), err
 }

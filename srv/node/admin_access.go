@@ -37,6 +37,8 @@ var socketCalls = map[string]socketCall{
 	"/dc.cut.v1.Backup/Rows":          {quiet: true},
 	"/dc.cut.v1.Backup/Blocks":        {quiet: true},
 	"/dc.cut.v1.Backup/ReadBlock":     {quiet: true},
+	"/dc.cut.v1.Backup/Writers":       {quiet: true},
+	"/dc.cut.v1.Backup/WritePacks":    {quiet: true},
 	"/dc.cut.v1.Backup/Last":          {quiet: true},
 	"/dc.cut.v1.Schedules/Show":       {quiet: true},
 }

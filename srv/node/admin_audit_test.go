@@ -25,6 +25,9 @@ func TestAuditHasEveryFieldButNoSecret(t *testing.T) {
 		"nodes=1 nodes=2":        &dcpb.JobsPlacedRequest{Nodes: []uint64{1, 2}},
 		"nodes=[9 items]":        &dcpb.JobsPlacedRequest{Nodes: make([]uint64, maxAuditedItems+1)},
 		"from.job=3":             &dcpb.JobsBatchesRequest{From: &dcpb.JobsBatchesRequest_Position{Job: 3}},
+		"destination.credentials.AWS_X=[hidden]": &cutpb.WritePacksRequest{
+			Destination: &cutpb.Destination{Credentials: map[string]string{"AWS_X": "s3cret"}},
+		},
 		"secrets.variables.AWS_X=[hidden]": &cutpb.BeginReply{
 			Secrets: &cutpb.ScheduleSecrets{Variables: map[string]string{"AWS_X": "s3cret"}},
 		},

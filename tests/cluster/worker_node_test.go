@@ -24,12 +24,12 @@ func init() {
 		"Progress", "Pull", "Hold", "Digest", "Compare", "Rebuild")
 	everyMethod(rows, closed, "dc.recovery.v1.Recovery", "Survey", "Read", "ShutOut", "Force")
 	everyMethod(rows, closed, "dc.cut.v1.Member", "Open", "Pause", "Resume", "Hold", "Renew", "Rows", "Blocks", "Has",
-		"Scan", "Close", "SetLast", "Last", "Sees")
+		"Scan", "Close", "SetLast", "Last", "Sees", "WritePacks")
 	everyMethod(rows, socketOnly, "dc.cut.v1.Schedules", "Set", "Remove", "Show", "Begin")
 	everyMethod(rows, closed, "dc.v1.Daemon", "Finalize", "Describe", "Restart")
 	everyMethod(rows, closed, "dc.doctor.v1.Node", "Examine")
 	everyMethod(rows, socketOnly, "dc.cut.v1.Backup", "Take", "Rows", "Blocks", "ReadBlock", "Files", "SetLast",
-		"Last")
+		"Last", "Writers", "WritePacks")
 	everyMethod(rows, socketOnly, "dc.v1.Admin", "Status", "Token", "Drain", "MoveGroup", "CompareGroup", "Remove",
 		"DataStatus", "DataCheck", "DataGroups", "DataMove", "DataPlanner", "Replicas")
 	everyMethod(rows, socketOnly, "dc.v1.Disks", "List", "Change")

@@ -20,8 +20,8 @@ import (
 type Store interface {
 	// String names the store for people. It contains no credentials.
 	String() string
-	// Put creates or replaces an object, which is durable when Put returns. The caller must hold the lock. The
-	// error is dc.NoSpace if the store is full.
+	// Put creates or replaces an object, which is durable when Put returns. The caller must hold the lock, or
+	// work for its holder. The error is dc.NoSpace if the store is full.
 	Put(ctx context.Context, name string, data []byte) error
 	// ReadAt fills p from an offset of an object. It returns less than len(p) only at the end of the object, which is
 	// no error. The error is dc.NotFound if there is no such object, and dc.Corrupt if the disk cannot read it.

@@ -1715,6 +1715,7 @@ type Schedule struct {
 	Keep         int64                  `protobuf:"varint,4,opt,name=keep,proto3" json:"keep,omitempty"` // 0 keeps all
 	Rate         int64                  `protobuf:"varint,5,opt,name=rate,proto3" json:"rate,omitempty"`
 	Repository   string                 `protobuf:"bytes,10,opt,name=repository,proto3" json:"repository,omitempty"` // the id of what the destination held when the schedule was set
+	Writers      int64                  `protobuf:"varint,11,opt,name=writers,proto3" json:"writers,omitempty"`      // 0 decides by the size
 	// The daemon sets the rest.
 	Cluster       string   `protobuf:"bytes,6,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	Nodes         []string `protobuf:"bytes,7,rep,name=nodes,proto3" json:"nodes,omitempty"` // that find the directory; none for a bucket
@@ -1794,6 +1795,13 @@ func (x *Schedule) GetRepository() string {
 		return x.Repository
 	}
 	return ""
+}
+
+func (x *Schedule) GetWriters() int64 {
+	if x != nil {
+		return x.Writers
+	}
+	return 0
 }
 
 func (x *Schedule) GetCluster() string {
@@ -2176,6 +2184,455 @@ func (x *ScheduledRun) GetBeganMs() int64 {
 	return 0
 }
 
+type Writer struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Writer) Reset() {
+	*x = Writer{}
+	mi := &file_cut_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Writer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Writer) ProtoMessage() {}
+
+func (x *Writer) ProtoReflect() protoreflect.Message {
+	mi := &file_cut_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Writer.ProtoReflect.Descriptor instead.
+func (*Writer) Descriptor() ([]byte, []int) {
+	return file_cut_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *Writer) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *Writer) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type WritersReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Writers       []*Writer              `protobuf:"bytes,1,rep,name=writers,proto3" json:"writers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WritersReply) Reset() {
+	*x = WritersReply{}
+	mi := &file_cut_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WritersReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WritersReply) ProtoMessage() {}
+
+func (x *WritersReply) ProtoReflect() protoreflect.Message {
+	mi := &file_cut_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WritersReply.ProtoReflect.Descriptor instead.
+func (*WritersReply) Descriptor() ([]byte, []int) {
+	return file_cut_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *WritersReply) GetWriters() []*Writer {
+	if x != nil {
+		return x.Writers
+	}
+	return nil
+}
+
+type WritePacksRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *dcpb.Header           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Cut           uint64                 `protobuf:"varint,2,opt,name=cut,proto3" json:"cut,omitempty"`
+	Node          uint64                 `protobuf:"varint,3,opt,name=node,proto3" json:"node,omitempty"`
+	Destination   *Destination           `protobuf:"bytes,4,opt,name=destination,proto3" json:"destination,omitempty"`
+	Share         *Share                 `protobuf:"bytes,5,opt,name=share,proto3" json:"share,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WritePacksRequest) Reset() {
+	*x = WritePacksRequest{}
+	mi := &file_cut_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WritePacksRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WritePacksRequest) ProtoMessage() {}
+
+func (x *WritePacksRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cut_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WritePacksRequest.ProtoReflect.Descriptor instead.
+func (*WritePacksRequest) Descriptor() ([]byte, []int) {
+	return file_cut_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *WritePacksRequest) GetHeader() *dcpb.Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *WritePacksRequest) GetCut() uint64 {
+	if x != nil {
+		return x.Cut
+	}
+	return 0
+}
+
+func (x *WritePacksRequest) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *WritePacksRequest) GetDestination() *Destination {
+	if x != nil {
+		return x.Destination
+	}
+	return nil
+}
+
+func (x *WritePacksRequest) GetShare() *Share {
+	if x != nil {
+		return x.Share
+	}
+	return nil
+}
+
+type Destination struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`                                                                                         // an absolute path, or s3://BUCKET/PREFIX
+	Credentials   map[string]string      `protobuf:"bytes,2,rep,name=credentials,proto3" json:"credentials,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // the variables that begin with AWS_; the audit hides them by this name
+	Uid           uint32                 `protobuf:"varint,3,opt,name=uid,proto3" json:"uid,omitempty"`                                                                                          // that makes the backup; only the same one may write to a directory
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Destination) Reset() {
+	*x = Destination{}
+	mi := &file_cut_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Destination) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Destination) ProtoMessage() {}
+
+func (x *Destination) ProtoReflect() protoreflect.Message {
+	mi := &file_cut_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Destination.ProtoReflect.Descriptor instead.
+func (*Destination) Descriptor() ([]byte, []int) {
+	return file_cut_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *Destination) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Destination) GetCredentials() map[string]string {
+	if x != nil {
+		return x.Credentials
+	}
+	return nil
+}
+
+func (x *Destination) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+// Share is the blocks that one call stores. One without frames only looks for the repository.
+type Share struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Repository    string                 `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"` // its id
+	Recipients    []string               `protobuf:"bytes,2,rep,name=recipients,proto3" json:"recipients,omitempty"`
+	PackBytes     int64                  `protobuf:"varint,3,opt,name=pack_bytes,json=packBytes,proto3" json:"pack_bytes,omitempty"`
+	Frames        []*Frame               `protobuf:"bytes,4,rep,name=frames,proto3" json:"frames,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Share) Reset() {
+	*x = Share{}
+	mi := &file_cut_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Share) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Share) ProtoMessage() {}
+
+func (x *Share) ProtoReflect() protoreflect.Message {
+	mi := &file_cut_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Share.ProtoReflect.Descriptor instead.
+func (*Share) Descriptor() ([]byte, []int) {
+	return file_cut_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *Share) GetRepository() string {
+	if x != nil {
+		return x.Repository
+	}
+	return ""
+}
+
+func (x *Share) GetRecipients() []string {
+	if x != nil {
+		return x.Recipients
+	}
+	return nil
+}
+
+func (x *Share) GetPackBytes() int64 {
+	if x != nil {
+		return x.PackBytes
+	}
+	return 0
+}
+
+func (x *Share) GetFrames() []*Frame {
+	if x != nil {
+		return x.Frames
+	}
+	return nil
+}
+
+type Frame struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Blocks        []*Block               `protobuf:"bytes,1,rep,name=blocks,proto3" json:"blocks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Frame) Reset() {
+	*x = Frame{}
+	mi := &file_cut_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Frame) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Frame) ProtoMessage() {}
+
+func (x *Frame) ProtoReflect() protoreflect.Message {
+	mi := &file_cut_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Frame.ProtoReflect.Descriptor instead.
+func (*Frame) Descriptor() ([]byte, []int) {
+	return file_cut_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *Frame) GetBlocks() []*Block {
+	if x != nil {
+		return x.Blocks
+	}
+	return nil
+}
+
+type StoredShare struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Frames        []*StoredFrame         `protobuf:"bytes,1,rep,name=frames,proto3" json:"frames,omitempty"` // one for each of the share's
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoredShare) Reset() {
+	*x = StoredShare{}
+	mi := &file_cut_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoredShare) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoredShare) ProtoMessage() {}
+
+func (x *StoredShare) ProtoReflect() protoreflect.Message {
+	mi := &file_cut_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoredShare.ProtoReflect.Descriptor instead.
+func (*StoredShare) Descriptor() ([]byte, []int) {
+	return file_cut_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *StoredShare) GetFrames() []*StoredFrame {
+	if x != nil {
+		return x.Frames
+	}
+	return nil
+}
+
+type StoredFrame struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Pack          string                 `protobuf:"bytes,1,opt,name=pack,proto3" json:"pack,omitempty"` // empty if the frame has no block, or one that could not be read
+	Offset        int64                  `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
+	Length        int64                  `protobuf:"varint,3,opt,name=length,proto3" json:"length,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoredFrame) Reset() {
+	*x = StoredFrame{}
+	mi := &file_cut_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoredFrame) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoredFrame) ProtoMessage() {}
+
+func (x *StoredFrame) ProtoReflect() protoreflect.Message {
+	mi := &file_cut_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoredFrame.ProtoReflect.Descriptor instead.
+func (*StoredFrame) Descriptor() ([]byte, []int) {
+	return file_cut_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *StoredFrame) GetPack() string {
+	if x != nil {
+		return x.Pack
+	}
+	return ""
+}
+
+func (x *StoredFrame) GetOffset() int64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *StoredFrame) GetLength() int64 {
+	if x != nil {
+		return x.Length
+	}
+	return 0
+}
+
 var File_cut_proto protoreflect.FileDescriptor
 
 const file_cut_proto_rawDesc = "" +
@@ -2305,7 +2762,7 @@ const file_cut_proto_rawDesc = "" +
 	"\x03dir\x18\x02 \x01(\tR\x03dir\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x03 \x01(\tR\n" +
-	"repository\"\x8f\x02\n" +
+	"repository\"\xa9\x02\n" +
 	"\bSchedule\x12 \n" +
 	"\vdestination\x18\x01 \x01(\tR\vdestination\x12#\n" +
 	"\revery_seconds\x18\x02 \x01(\x03R\feverySeconds\x12\x0e\n" +
@@ -2316,6 +2773,7 @@ const file_cut_proto_rawDesc = "" +
 	"repository\x18\n" +
 	" \x01(\tR\n" +
 	"repository\x12\x18\n" +
+	"\awriters\x18\v \x01(\x03R\awriters\x12\x18\n" +
 	"\acluster\x18\x06 \x01(\tR\acluster\x12\x14\n" +
 	"\x05nodes\x18\a \x03(\tR\x05nodes\x12\x1c\n" +
 	"\tencrypted\x18\b \x01(\bR\tencrypted\x12\x16\n" +
@@ -2348,7 +2806,43 @@ const file_cut_proto_rawDesc = "" +
 	"\fScheduledRun\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x19\n" +
-	"\bbegan_ms\x18\x03 \x01(\x03R\abeganMs2\x9c\x03\n" +
+	"\bbegan_ms\x18\x03 \x01(\x03R\abeganMs\"0\n" +
+	"\x06Writer\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\";\n" +
+	"\fWritersReply\x12+\n" +
+	"\awriters\x18\x01 \x03(\v2\x11.dc.cut.v1.WriterR\awriters\"\xc2\x01\n" +
+	"\x11WritePacksRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
+	"\x03cut\x18\x02 \x01(\x04R\x03cut\x12\x12\n" +
+	"\x04node\x18\x03 \x01(\x04R\x04node\x128\n" +
+	"\vdestination\x18\x04 \x01(\v2\x16.dc.cut.v1.DestinationR\vdestination\x12&\n" +
+	"\x05share\x18\x05 \x01(\v2\x10.dc.cut.v1.ShareR\x05share\"\xbe\x01\n" +
+	"\vDestination\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12I\n" +
+	"\vcredentials\x18\x02 \x03(\v2'.dc.cut.v1.Destination.CredentialsEntryR\vcredentials\x12\x10\n" +
+	"\x03uid\x18\x03 \x01(\rR\x03uid\x1a>\n" +
+	"\x10CredentialsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x90\x01\n" +
+	"\x05Share\x12\x1e\n" +
+	"\n" +
+	"repository\x18\x01 \x01(\tR\n" +
+	"repository\x12\x1e\n" +
+	"\n" +
+	"recipients\x18\x02 \x03(\tR\n" +
+	"recipients\x12\x1d\n" +
+	"\n" +
+	"pack_bytes\x18\x03 \x01(\x03R\tpackBytes\x12(\n" +
+	"\x06frames\x18\x04 \x03(\v2\x10.dc.cut.v1.FrameR\x06frames\"1\n" +
+	"\x05Frame\x12(\n" +
+	"\x06blocks\x18\x01 \x03(\v2\x10.dc.cut.v1.BlockR\x06blocks\"=\n" +
+	"\vStoredShare\x12.\n" +
+	"\x06frames\x18\x01 \x03(\v2\x16.dc.cut.v1.StoredFrameR\x06frames\"Q\n" +
+	"\vStoredFrame\x12\x12\n" +
+	"\x04pack\x18\x01 \x01(\tR\x04pack\x12\x16\n" +
+	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x16\n" +
+	"\x06length\x18\x03 \x01(\x03R\x06length2\x9b\x04\n" +
 	"\x06Backup\x122\n" +
 	"\x04Take\x12\x16.dc.cut.v1.TakeRequest\x1a\x0e.dc.cut.v1.Cut(\x010\x01\x124\n" +
 	"\x04Rows\x12\x16.dc.cut.v1.PageRequest\x1a\x14.dc.cut.v1.RowsReply\x128\n" +
@@ -2356,12 +2850,15 @@ const file_cut_proto_rawDesc = "" +
 	"\tReadBlock\x12\x1b.dc.cut.v1.ReadBlockRequest\x1a\x19.dc.cut.v1.ReadBlockReply\x127\n" +
 	"\x05Files\x12\x17.dc.cut.v1.FilesRequest\x1a\x15.dc.cut.v1.FilesReply\x12:\n" +
 	"\aSetLast\x12\x19.dc.cut.v1.SetLastRequest\x1a\x14.dc.cut.v1.LastReply\x124\n" +
-	"\x04Last\x12\x16.dc.cut.v1.LastRequest\x1a\x14.dc.cut.v1.LastReply2\xf6\x01\n" +
+	"\x04Last\x12\x16.dc.cut.v1.LastRequest\x1a\x14.dc.cut.v1.LastReply\x129\n" +
+	"\aWriters\x12\x15.dc.cut.v1.CutRequest\x1a\x17.dc.cut.v1.WritersReply\x12B\n" +
+	"\n" +
+	"WritePacks\x12\x1c.dc.cut.v1.WritePacksRequest\x1a\x16.dc.cut.v1.StoredShare2\xf6\x01\n" +
 	"\tSchedules\x126\n" +
 	"\x03Set\x12\x1d.dc.cut.v1.SetScheduleRequest\x1a\x10.dc.cut.v1.Empty\x126\n" +
 	"\x06Remove\x12\x1a.dc.cut.v1.ScheduleRequest\x1a\x10.dc.cut.v1.Empty\x12=\n" +
 	"\x04Show\x12\x1a.dc.cut.v1.ScheduleRequest\x1a\x19.dc.cut.v1.ScheduleStatus\x12:\n" +
-	"\x05Begin\x12\x1a.dc.cut.v1.ScheduleRequest\x1a\x15.dc.cut.v1.BeginReply2\xd4\x05\n" +
+	"\x05Begin\x12\x1a.dc.cut.v1.ScheduleRequest\x1a\x15.dc.cut.v1.BeginReply2\x98\x06\n" +
 	"\x06Member\x123\n" +
 	"\x04Open\x12\x15.dc.cut.v1.CutRequest\x1a\x14.dc.cut.v1.OpenReply\x120\n" +
 	"\x05Pause\x12\x15.dc.cut.v1.CutRequest\x1a\x10.dc.cut.v1.Empty\x12:\n" +
@@ -2375,7 +2872,9 @@ const file_cut_proto_rawDesc = "" +
 	"\x05Close\x12\x15.dc.cut.v1.CutRequest\x1a\x10.dc.cut.v1.Empty\x12:\n" +
 	"\aSetLast\x12\x19.dc.cut.v1.SetLastRequest\x1a\x14.dc.cut.v1.LastReply\x124\n" +
 	"\x04Last\x12\x16.dc.cut.v1.LastRequest\x1a\x14.dc.cut.v1.LastReply\x123\n" +
-	"\x04Sees\x12\x16.dc.cut.v1.SeesRequest\x1a\x13.dc.cut.v1.HasReplyB\x19Z\x17missingos/srv/cut/cutpbb\x06proto3"
+	"\x04Sees\x12\x16.dc.cut.v1.SeesRequest\x1a\x13.dc.cut.v1.HasReply\x12B\n" +
+	"\n" +
+	"WritePacks\x12\x1c.dc.cut.v1.WritePacksRequest\x1a\x16.dc.cut.v1.StoredShareB\x19Z\x17missingos/srv/cut/cutpbb\x06proto3"
 
 var (
 	file_cut_proto_rawDescOnce sync.Once
@@ -2389,7 +2888,7 @@ func file_cut_proto_rawDescGZIP() []byte {
 	return file_cut_proto_rawDescData
 }
 
-var file_cut_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_cut_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
 var file_cut_proto_goTypes = []any{
 	(*Empty)(nil),              // 0: dc.cut.v1.Empty
 	(*TakeRequest)(nil),        // 1: dc.cut.v1.TakeRequest
@@ -2426,36 +2925,45 @@ var file_cut_proto_goTypes = []any{
 	(*BeginReply)(nil),         // 32: dc.cut.v1.BeginReply
 	(*ScheduleStatus)(nil),     // 33: dc.cut.v1.ScheduleStatus
 	(*ScheduledRun)(nil),       // 34: dc.cut.v1.ScheduledRun
-	nil,                        // 35: dc.cut.v1.ResumeReply.FailedEntry
-	nil,                        // 36: dc.cut.v1.ScheduleSecrets.VariablesEntry
-	(*dcpb.Header)(nil),        // 37: dc.v1.Header
+	(*Writer)(nil),             // 35: dc.cut.v1.Writer
+	(*WritersReply)(nil),       // 36: dc.cut.v1.WritersReply
+	(*WritePacksRequest)(nil),  // 37: dc.cut.v1.WritePacksRequest
+	(*Destination)(nil),        // 38: dc.cut.v1.Destination
+	(*Share)(nil),              // 39: dc.cut.v1.Share
+	(*Frame)(nil),              // 40: dc.cut.v1.Frame
+	(*StoredShare)(nil),        // 41: dc.cut.v1.StoredShare
+	(*StoredFrame)(nil),        // 42: dc.cut.v1.StoredFrame
+	nil,                        // 43: dc.cut.v1.ResumeReply.FailedEntry
+	nil,                        // 44: dc.cut.v1.ScheduleSecrets.VariablesEntry
+	nil,                        // 45: dc.cut.v1.Destination.CredentialsEntry
+	(*dcpb.Header)(nil),        // 46: dc.v1.Header
 }
 var file_cut_proto_depIdxs = []int32{
 	3,  // 0: dc.cut.v1.Cut.groups:type_name -> dc.cut.v1.Group
-	37, // 1: dc.cut.v1.PageRequest.header:type_name -> dc.v1.Header
+	46, // 1: dc.cut.v1.PageRequest.header:type_name -> dc.v1.Header
 	6,  // 2: dc.cut.v1.BlocksReply.blocks:type_name -> dc.cut.v1.Block
-	37, // 3: dc.cut.v1.ReadBlockRequest.header:type_name -> dc.v1.Header
+	46, // 3: dc.cut.v1.ReadBlockRequest.header:type_name -> dc.v1.Header
 	6,  // 4: dc.cut.v1.ReadBlockRequest.block:type_name -> dc.cut.v1.Block
-	37, // 5: dc.cut.v1.ScanRequest.header:type_name -> dc.v1.Header
-	37, // 6: dc.cut.v1.FilesRequest.header:type_name -> dc.v1.Header
+	46, // 5: dc.cut.v1.ScanRequest.header:type_name -> dc.v1.Header
+	46, // 6: dc.cut.v1.FilesRequest.header:type_name -> dc.v1.Header
 	12, // 7: dc.cut.v1.FilesReply.files:type_name -> dc.cut.v1.File
 	15, // 8: dc.cut.v1.Record.others:type_name -> dc.cut.v1.Record
-	37, // 9: dc.cut.v1.SetLastRequest.header:type_name -> dc.v1.Header
+	46, // 9: dc.cut.v1.SetLastRequest.header:type_name -> dc.v1.Header
 	15, // 10: dc.cut.v1.SetLastRequest.record:type_name -> dc.cut.v1.Record
-	37, // 11: dc.cut.v1.LastRequest.header:type_name -> dc.v1.Header
+	46, // 11: dc.cut.v1.LastRequest.header:type_name -> dc.v1.Header
 	15, // 12: dc.cut.v1.LastReply.record:type_name -> dc.cut.v1.Record
-	37, // 13: dc.cut.v1.CutRequest.header:type_name -> dc.v1.Header
-	37, // 14: dc.cut.v1.ResumeRequest.header:type_name -> dc.v1.Header
+	46, // 13: dc.cut.v1.CutRequest.header:type_name -> dc.v1.Header
+	46, // 14: dc.cut.v1.ResumeRequest.header:type_name -> dc.v1.Header
 	3,  // 15: dc.cut.v1.ResumeReply.marked:type_name -> dc.cut.v1.Group
-	35, // 16: dc.cut.v1.ResumeReply.failed:type_name -> dc.cut.v1.ResumeReply.FailedEntry
+	43, // 16: dc.cut.v1.ResumeReply.failed:type_name -> dc.cut.v1.ResumeReply.FailedEntry
 	3,  // 17: dc.cut.v1.ResumeReply.listed:type_name -> dc.cut.v1.Group
-	37, // 18: dc.cut.v1.HoldRequest.header:type_name -> dc.v1.Header
+	46, // 18: dc.cut.v1.HoldRequest.header:type_name -> dc.v1.Header
 	3,  // 19: dc.cut.v1.HoldRequest.groups:type_name -> dc.cut.v1.Group
-	37, // 20: dc.cut.v1.RenewRequest.header:type_name -> dc.v1.Header
-	37, // 21: dc.cut.v1.SeesRequest.header:type_name -> dc.v1.Header
-	36, // 22: dc.cut.v1.ScheduleSecrets.variables:type_name -> dc.cut.v1.ScheduleSecrets.VariablesEntry
-	37, // 23: dc.cut.v1.ScheduleRequest.header:type_name -> dc.v1.Header
-	37, // 24: dc.cut.v1.SetScheduleRequest.header:type_name -> dc.v1.Header
+	46, // 20: dc.cut.v1.RenewRequest.header:type_name -> dc.v1.Header
+	46, // 21: dc.cut.v1.SeesRequest.header:type_name -> dc.v1.Header
+	44, // 22: dc.cut.v1.ScheduleSecrets.variables:type_name -> dc.cut.v1.ScheduleSecrets.VariablesEntry
+	46, // 23: dc.cut.v1.ScheduleRequest.header:type_name -> dc.v1.Header
+	46, // 24: dc.cut.v1.SetScheduleRequest.header:type_name -> dc.v1.Header
 	28, // 25: dc.cut.v1.SetScheduleRequest.schedule:type_name -> dc.cut.v1.Schedule
 	29, // 26: dc.cut.v1.SetScheduleRequest.secrets:type_name -> dc.cut.v1.ScheduleSecrets
 	28, // 27: dc.cut.v1.BeginReply.schedule:type_name -> dc.cut.v1.Schedule
@@ -2463,59 +2971,73 @@ var file_cut_proto_depIdxs = []int32{
 	28, // 29: dc.cut.v1.ScheduleStatus.schedule:type_name -> dc.cut.v1.Schedule
 	34, // 30: dc.cut.v1.ScheduleStatus.last:type_name -> dc.cut.v1.ScheduledRun
 	34, // 31: dc.cut.v1.ScheduleStatus.current:type_name -> dc.cut.v1.ScheduledRun
-	1,  // 32: dc.cut.v1.Backup.Take:input_type -> dc.cut.v1.TakeRequest
-	4,  // 33: dc.cut.v1.Backup.Rows:input_type -> dc.cut.v1.PageRequest
-	4,  // 34: dc.cut.v1.Backup.Blocks:input_type -> dc.cut.v1.PageRequest
-	8,  // 35: dc.cut.v1.Backup.ReadBlock:input_type -> dc.cut.v1.ReadBlockRequest
-	11, // 36: dc.cut.v1.Backup.Files:input_type -> dc.cut.v1.FilesRequest
-	16, // 37: dc.cut.v1.Backup.SetLast:input_type -> dc.cut.v1.SetLastRequest
-	17, // 38: dc.cut.v1.Backup.Last:input_type -> dc.cut.v1.LastRequest
-	31, // 39: dc.cut.v1.Schedules.Set:input_type -> dc.cut.v1.SetScheduleRequest
-	30, // 40: dc.cut.v1.Schedules.Remove:input_type -> dc.cut.v1.ScheduleRequest
-	30, // 41: dc.cut.v1.Schedules.Show:input_type -> dc.cut.v1.ScheduleRequest
-	30, // 42: dc.cut.v1.Schedules.Begin:input_type -> dc.cut.v1.ScheduleRequest
-	19, // 43: dc.cut.v1.Member.Open:input_type -> dc.cut.v1.CutRequest
-	19, // 44: dc.cut.v1.Member.Pause:input_type -> dc.cut.v1.CutRequest
-	21, // 45: dc.cut.v1.Member.Resume:input_type -> dc.cut.v1.ResumeRequest
-	23, // 46: dc.cut.v1.Member.Hold:input_type -> dc.cut.v1.HoldRequest
-	25, // 47: dc.cut.v1.Member.Renew:input_type -> dc.cut.v1.RenewRequest
-	4,  // 48: dc.cut.v1.Member.Rows:input_type -> dc.cut.v1.PageRequest
-	4,  // 49: dc.cut.v1.Member.Blocks:input_type -> dc.cut.v1.PageRequest
-	10, // 50: dc.cut.v1.Member.Scan:input_type -> dc.cut.v1.ScanRequest
-	8,  // 51: dc.cut.v1.Member.Has:input_type -> dc.cut.v1.ReadBlockRequest
-	19, // 52: dc.cut.v1.Member.Close:input_type -> dc.cut.v1.CutRequest
-	16, // 53: dc.cut.v1.Member.SetLast:input_type -> dc.cut.v1.SetLastRequest
-	17, // 54: dc.cut.v1.Member.Last:input_type -> dc.cut.v1.LastRequest
-	27, // 55: dc.cut.v1.Member.Sees:input_type -> dc.cut.v1.SeesRequest
-	2,  // 56: dc.cut.v1.Backup.Take:output_type -> dc.cut.v1.Cut
-	5,  // 57: dc.cut.v1.Backup.Rows:output_type -> dc.cut.v1.RowsReply
-	7,  // 58: dc.cut.v1.Backup.Blocks:output_type -> dc.cut.v1.BlocksReply
-	9,  // 59: dc.cut.v1.Backup.ReadBlock:output_type -> dc.cut.v1.ReadBlockReply
-	13, // 60: dc.cut.v1.Backup.Files:output_type -> dc.cut.v1.FilesReply
-	18, // 61: dc.cut.v1.Backup.SetLast:output_type -> dc.cut.v1.LastReply
-	18, // 62: dc.cut.v1.Backup.Last:output_type -> dc.cut.v1.LastReply
-	0,  // 63: dc.cut.v1.Schedules.Set:output_type -> dc.cut.v1.Empty
-	0,  // 64: dc.cut.v1.Schedules.Remove:output_type -> dc.cut.v1.Empty
-	33, // 65: dc.cut.v1.Schedules.Show:output_type -> dc.cut.v1.ScheduleStatus
-	32, // 66: dc.cut.v1.Schedules.Begin:output_type -> dc.cut.v1.BeginReply
-	20, // 67: dc.cut.v1.Member.Open:output_type -> dc.cut.v1.OpenReply
-	0,  // 68: dc.cut.v1.Member.Pause:output_type -> dc.cut.v1.Empty
-	22, // 69: dc.cut.v1.Member.Resume:output_type -> dc.cut.v1.ResumeReply
-	24, // 70: dc.cut.v1.Member.Hold:output_type -> dc.cut.v1.HoldReply
-	26, // 71: dc.cut.v1.Member.Renew:output_type -> dc.cut.v1.RenewReply
-	5,  // 72: dc.cut.v1.Member.Rows:output_type -> dc.cut.v1.RowsReply
-	7,  // 73: dc.cut.v1.Member.Blocks:output_type -> dc.cut.v1.BlocksReply
-	5,  // 74: dc.cut.v1.Member.Scan:output_type -> dc.cut.v1.RowsReply
-	14, // 75: dc.cut.v1.Member.Has:output_type -> dc.cut.v1.HasReply
-	0,  // 76: dc.cut.v1.Member.Close:output_type -> dc.cut.v1.Empty
-	18, // 77: dc.cut.v1.Member.SetLast:output_type -> dc.cut.v1.LastReply
-	18, // 78: dc.cut.v1.Member.Last:output_type -> dc.cut.v1.LastReply
-	14, // 79: dc.cut.v1.Member.Sees:output_type -> dc.cut.v1.HasReply
-	56, // [56:80] is the sub-list for method output_type
-	32, // [32:56] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	35, // 32: dc.cut.v1.WritersReply.writers:type_name -> dc.cut.v1.Writer
+	46, // 33: dc.cut.v1.WritePacksRequest.header:type_name -> dc.v1.Header
+	38, // 34: dc.cut.v1.WritePacksRequest.destination:type_name -> dc.cut.v1.Destination
+	39, // 35: dc.cut.v1.WritePacksRequest.share:type_name -> dc.cut.v1.Share
+	45, // 36: dc.cut.v1.Destination.credentials:type_name -> dc.cut.v1.Destination.CredentialsEntry
+	40, // 37: dc.cut.v1.Share.frames:type_name -> dc.cut.v1.Frame
+	6,  // 38: dc.cut.v1.Frame.blocks:type_name -> dc.cut.v1.Block
+	42, // 39: dc.cut.v1.StoredShare.frames:type_name -> dc.cut.v1.StoredFrame
+	1,  // 40: dc.cut.v1.Backup.Take:input_type -> dc.cut.v1.TakeRequest
+	4,  // 41: dc.cut.v1.Backup.Rows:input_type -> dc.cut.v1.PageRequest
+	4,  // 42: dc.cut.v1.Backup.Blocks:input_type -> dc.cut.v1.PageRequest
+	8,  // 43: dc.cut.v1.Backup.ReadBlock:input_type -> dc.cut.v1.ReadBlockRequest
+	11, // 44: dc.cut.v1.Backup.Files:input_type -> dc.cut.v1.FilesRequest
+	16, // 45: dc.cut.v1.Backup.SetLast:input_type -> dc.cut.v1.SetLastRequest
+	17, // 46: dc.cut.v1.Backup.Last:input_type -> dc.cut.v1.LastRequest
+	19, // 47: dc.cut.v1.Backup.Writers:input_type -> dc.cut.v1.CutRequest
+	37, // 48: dc.cut.v1.Backup.WritePacks:input_type -> dc.cut.v1.WritePacksRequest
+	31, // 49: dc.cut.v1.Schedules.Set:input_type -> dc.cut.v1.SetScheduleRequest
+	30, // 50: dc.cut.v1.Schedules.Remove:input_type -> dc.cut.v1.ScheduleRequest
+	30, // 51: dc.cut.v1.Schedules.Show:input_type -> dc.cut.v1.ScheduleRequest
+	30, // 52: dc.cut.v1.Schedules.Begin:input_type -> dc.cut.v1.ScheduleRequest
+	19, // 53: dc.cut.v1.Member.Open:input_type -> dc.cut.v1.CutRequest
+	19, // 54: dc.cut.v1.Member.Pause:input_type -> dc.cut.v1.CutRequest
+	21, // 55: dc.cut.v1.Member.Resume:input_type -> dc.cut.v1.ResumeRequest
+	23, // 56: dc.cut.v1.Member.Hold:input_type -> dc.cut.v1.HoldRequest
+	25, // 57: dc.cut.v1.Member.Renew:input_type -> dc.cut.v1.RenewRequest
+	4,  // 58: dc.cut.v1.Member.Rows:input_type -> dc.cut.v1.PageRequest
+	4,  // 59: dc.cut.v1.Member.Blocks:input_type -> dc.cut.v1.PageRequest
+	10, // 60: dc.cut.v1.Member.Scan:input_type -> dc.cut.v1.ScanRequest
+	8,  // 61: dc.cut.v1.Member.Has:input_type -> dc.cut.v1.ReadBlockRequest
+	19, // 62: dc.cut.v1.Member.Close:input_type -> dc.cut.v1.CutRequest
+	16, // 63: dc.cut.v1.Member.SetLast:input_type -> dc.cut.v1.SetLastRequest
+	17, // 64: dc.cut.v1.Member.Last:input_type -> dc.cut.v1.LastRequest
+	27, // 65: dc.cut.v1.Member.Sees:input_type -> dc.cut.v1.SeesRequest
+	37, // 66: dc.cut.v1.Member.WritePacks:input_type -> dc.cut.v1.WritePacksRequest
+	2,  // 67: dc.cut.v1.Backup.Take:output_type -> dc.cut.v1.Cut
+	5,  // 68: dc.cut.v1.Backup.Rows:output_type -> dc.cut.v1.RowsReply
+	7,  // 69: dc.cut.v1.Backup.Blocks:output_type -> dc.cut.v1.BlocksReply
+	9,  // 70: dc.cut.v1.Backup.ReadBlock:output_type -> dc.cut.v1.ReadBlockReply
+	13, // 71: dc.cut.v1.Backup.Files:output_type -> dc.cut.v1.FilesReply
+	18, // 72: dc.cut.v1.Backup.SetLast:output_type -> dc.cut.v1.LastReply
+	18, // 73: dc.cut.v1.Backup.Last:output_type -> dc.cut.v1.LastReply
+	36, // 74: dc.cut.v1.Backup.Writers:output_type -> dc.cut.v1.WritersReply
+	41, // 75: dc.cut.v1.Backup.WritePacks:output_type -> dc.cut.v1.StoredShare
+	0,  // 76: dc.cut.v1.Schedules.Set:output_type -> dc.cut.v1.Empty
+	0,  // 77: dc.cut.v1.Schedules.Remove:output_type -> dc.cut.v1.Empty
+	33, // 78: dc.cut.v1.Schedules.Show:output_type -> dc.cut.v1.ScheduleStatus
+	32, // 79: dc.cut.v1.Schedules.Begin:output_type -> dc.cut.v1.BeginReply
+	20, // 80: dc.cut.v1.Member.Open:output_type -> dc.cut.v1.OpenReply
+	0,  // 81: dc.cut.v1.Member.Pause:output_type -> dc.cut.v1.Empty
+	22, // 82: dc.cut.v1.Member.Resume:output_type -> dc.cut.v1.ResumeReply
+	24, // 83: dc.cut.v1.Member.Hold:output_type -> dc.cut.v1.HoldReply
+	26, // 84: dc.cut.v1.Member.Renew:output_type -> dc.cut.v1.RenewReply
+	5,  // 85: dc.cut.v1.Member.Rows:output_type -> dc.cut.v1.RowsReply
+	7,  // 86: dc.cut.v1.Member.Blocks:output_type -> dc.cut.v1.BlocksReply
+	5,  // 87: dc.cut.v1.Member.Scan:output_type -> dc.cut.v1.RowsReply
+	14, // 88: dc.cut.v1.Member.Has:output_type -> dc.cut.v1.HasReply
+	0,  // 89: dc.cut.v1.Member.Close:output_type -> dc.cut.v1.Empty
+	18, // 90: dc.cut.v1.Member.SetLast:output_type -> dc.cut.v1.LastReply
+	18, // 91: dc.cut.v1.Member.Last:output_type -> dc.cut.v1.LastReply
+	14, // 92: dc.cut.v1.Member.Sees:output_type -> dc.cut.v1.HasReply
+	41, // 93: dc.cut.v1.Member.WritePacks:output_type -> dc.cut.v1.StoredShare
+	67, // [67:94] is the sub-list for method output_type
+	40, // [40:67] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_cut_proto_init() }
@@ -2529,7 +3051,7 @@ func file_cut_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cut_proto_rawDesc), len(file_cut_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   37,
+			NumMessages:   46,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -21,13 +21,15 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Backup_Take_FullMethodName      = "/dc.cut.v1.Backup/Take"
-	Backup_Rows_FullMethodName      = "/dc.cut.v1.Backup/Rows"
-	Backup_Blocks_FullMethodName    = "/dc.cut.v1.Backup/Blocks"
-	Backup_ReadBlock_FullMethodName = "/dc.cut.v1.Backup/ReadBlock"
-	Backup_Files_FullMethodName     = "/dc.cut.v1.Backup/Files"
-	Backup_SetLast_FullMethodName   = "/dc.cut.v1.Backup/SetLast"
-	Backup_Last_FullMethodName      = "/dc.cut.v1.Backup/Last"
+	Backup_Take_FullMethodName       = "/dc.cut.v1.Backup/Take"
+	Backup_Rows_FullMethodName       = "/dc.cut.v1.Backup/Rows"
+	Backup_Blocks_FullMethodName     = "/dc.cut.v1.Backup/Blocks"
+	Backup_ReadBlock_FullMethodName  = "/dc.cut.v1.Backup/ReadBlock"
+	Backup_Files_FullMethodName      = "/dc.cut.v1.Backup/Files"
+	Backup_SetLast_FullMethodName    = "/dc.cut.v1.Backup/SetLast"
+	Backup_Last_FullMethodName       = "/dc.cut.v1.Backup/Last"
+	Backup_Writers_FullMethodName    = "/dc.cut.v1.Backup/Writers"
+	Backup_WritePacks_FullMethodName = "/dc.cut.v1.Backup/WritePacks"
 )
 
 // BackupClient is the client API for Backup service.
@@ -45,6 +47,10 @@ type BackupClient interface {
 	Files(ctx context.Context, in *FilesRequest, opts ...grpc.CallOption) (*FilesReply, error)
 	SetLast(ctx context.Context, in *SetLastRequest, opts ...grpc.CallOption) (*LastReply, error)
 	Last(ctx context.Context, in *LastRequest, opts ...grpc.CallOption) (*LastReply, error)
+	// Writers lists the members that WritePacks may name.
+	Writers(ctx context.Context, in *CutRequest, opts ...grpc.CallOption) (*WritersReply, error)
+	// WritePacks has a member store blocks of the cut in the destination.
+	WritePacks(ctx context.Context, in *WritePacksRequest, opts ...grpc.CallOption) (*StoredShare, error)
 }
 
 type backupClient struct {
@@ -128,6 +134,26 @@ func (c *backupClient) Last(ctx context.Context, in *LastRequest, opts ...grpc.C
 	return out, nil
 }
 
+func (c *backupClient) Writers(ctx context.Context, in *CutRequest, opts ...grpc.CallOption) (*WritersReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WritersReply)
+	err := c.cc.Invoke(ctx, Backup_Writers_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *backupClient) WritePacks(ctx context.Context, in *WritePacksRequest, opts ...grpc.CallOption) (*StoredShare, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StoredShare)
+	err := c.cc.Invoke(ctx, Backup_WritePacks_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // BackupServer is the server API for Backup service.
 // All implementations must embed UnimplementedBackupServer
 // for forward compatibility.
@@ -143,6 +169,10 @@ type BackupServer interface {
 	Files(context.Context, *FilesRequest) (*FilesReply, error)
 	SetLast(context.Context, *SetLastRequest) (*LastReply, error)
 	Last(context.Context, *LastRequest) (*LastReply, error)
+	// Writers lists the members that WritePacks may name.
+	Writers(context.Context, *CutRequest) (*WritersReply, error)
+	// WritePacks has a member store blocks of the cut in the destination.
+	WritePacks(context.Context, *WritePacksRequest) (*StoredShare, error)
 	mustEmbedUnimplementedBackupServer()
 }
 
@@ -173,6 +203,12 @@ func (UnimplementedBackupServer) SetLast(context.Context, *SetLastRequest) (*Las
 }
 func (UnimplementedBackupServer) Last(context.Context, *LastRequest) (*LastReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Last not implemented")
+}
+func (UnimplementedBackupServer) Writers(context.Context, *CutRequest) (*WritersReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Writers not implemented")
+}
+func (UnimplementedBackupServer) WritePacks(context.Context, *WritePacksRequest) (*StoredShare, error) {
+	return nil, status.Error(codes.Unimplemented, "method WritePacks not implemented")
 }
 func (UnimplementedBackupServer) mustEmbedUnimplementedBackupServer() {}
 func (UnimplementedBackupServer) testEmbeddedByValue()                {}
@@ -310,6 +346,42 @@ func _Backup_Last_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Backup_Writers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CutRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupServer).Writers(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Backup_Writers_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupServer).Writers(ctx, req.(*CutRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Backup_WritePacks_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(WritePacksRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupServer).WritePacks(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Backup_WritePacks_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupServer).WritePacks(ctx, req.(*WritePacksRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Backup_ServiceDesc is the grpc.ServiceDesc for Backup service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -340,6 +412,14 @@ var Backup_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Last",
 			Handler:    _Backup_Last_Handler,
+		},
+		{
+			MethodName: "Writers",
+			Handler:    _Backup_Writers_Handler,
+		},
+		{
+			MethodName: "WritePacks",
+			Handler:    _Backup_WritePacks_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{
@@ -578,19 +658,20 @@ var Schedules_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	Member_Open_FullMethodName    = "/dc.cut.v1.Member/Open"
-	Member_Pause_FullMethodName   = "/dc.cut.v1.Member/Pause"
-	Member_Resume_FullMethodName  = "/dc.cut.v1.Member/Resume"
-	Member_Hold_FullMethodName    = "/dc.cut.v1.Member/Hold"
-	Member_Renew_FullMethodName   = "/dc.cut.v1.Member/Renew"
-	Member_Rows_FullMethodName    = "/dc.cut.v1.Member/Rows"
-	Member_Blocks_FullMethodName  = "/dc.cut.v1.Member/Blocks"
-	Member_Scan_FullMethodName    = "/dc.cut.v1.Member/Scan"
-	Member_Has_FullMethodName     = "/dc.cut.v1.Member/Has"
-	Member_Close_FullMethodName   = "/dc.cut.v1.Member/Close"
-	Member_SetLast_FullMethodName = "/dc.cut.v1.Member/SetLast"
-	Member_Last_FullMethodName    = "/dc.cut.v1.Member/Last"
-	Member_Sees_FullMethodName    = "/dc.cut.v1.Member/Sees"
+	Member_Open_FullMethodName       = "/dc.cut.v1.Member/Open"
+	Member_Pause_FullMethodName      = "/dc.cut.v1.Member/Pause"
+	Member_Resume_FullMethodName     = "/dc.cut.v1.Member/Resume"
+	Member_Hold_FullMethodName       = "/dc.cut.v1.Member/Hold"
+	Member_Renew_FullMethodName      = "/dc.cut.v1.Member/Renew"
+	Member_Rows_FullMethodName       = "/dc.cut.v1.Member/Rows"
+	Member_Blocks_FullMethodName     = "/dc.cut.v1.Member/Blocks"
+	Member_Scan_FullMethodName       = "/dc.cut.v1.Member/Scan"
+	Member_Has_FullMethodName        = "/dc.cut.v1.Member/Has"
+	Member_Close_FullMethodName      = "/dc.cut.v1.Member/Close"
+	Member_SetLast_FullMethodName    = "/dc.cut.v1.Member/SetLast"
+	Member_Last_FullMethodName       = "/dc.cut.v1.Member/Last"
+	Member_Sees_FullMethodName       = "/dc.cut.v1.Member/Sees"
+	Member_WritePacks_FullMethodName = "/dc.cut.v1.Member/WritePacks"
 )
 
 // MemberClient is the client API for Member service.
@@ -620,6 +701,8 @@ type MemberClient interface {
 	Last(ctx context.Context, in *LastRequest, opts ...grpc.CallOption) (*LastReply, error)
 	// Sees tells whether the node finds certain backups in a directory. It is asked when a schedule is set.
 	Sees(ctx context.Context, in *SeesRequest, opts ...grpc.CallOption) (*HasReply, error)
+	// WritePacks reads blocks, and has a process store them. That ends with the call.
+	WritePacks(ctx context.Context, in *WritePacksRequest, opts ...grpc.CallOption) (*StoredShare, error)
 }
 
 type memberClient struct {
@@ -769,6 +852,16 @@ func (c *memberClient) Sees(ctx context.Context, in *SeesRequest, opts ...grpc.C
 	return out, nil
 }
 
+func (c *memberClient) WritePacks(ctx context.Context, in *WritePacksRequest, opts ...grpc.CallOption) (*StoredShare, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StoredShare)
+	err := c.cc.Invoke(ctx, Member_WritePacks_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // MemberServer is the server API for Member service.
 // All implementations must embed UnimplementedMemberServer
 // for forward compatibility.
@@ -796,6 +889,8 @@ type MemberServer interface {
 	Last(context.Context, *LastRequest) (*LastReply, error)
 	// Sees tells whether the node finds certain backups in a directory. It is asked when a schedule is set.
 	Sees(context.Context, *SeesRequest) (*HasReply, error)
+	// WritePacks reads blocks, and has a process store them. That ends with the call.
+	WritePacks(context.Context, *WritePacksRequest) (*StoredShare, error)
 	mustEmbedUnimplementedMemberServer()
 }
 
@@ -844,6 +939,9 @@ func (UnimplementedMemberServer) Last(context.Context, *LastRequest) (*LastReply
 }
 func (UnimplementedMemberServer) Sees(context.Context, *SeesRequest) (*HasReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Sees not implemented")
+}
+func (UnimplementedMemberServer) WritePacks(context.Context, *WritePacksRequest) (*StoredShare, error) {
+	return nil, status.Error(codes.Unimplemented, "method WritePacks not implemented")
 }
 func (UnimplementedMemberServer) mustEmbedUnimplementedMemberServer() {}
 func (UnimplementedMemberServer) testEmbeddedByValue()                {}
@@ -1093,6 +1191,24 @@ func _Member_Sees_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Member_WritePacks_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(WritePacksRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).WritePacks(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_WritePacks_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).WritePacks(ctx, req.(*WritePacksRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Member_ServiceDesc is the grpc.ServiceDesc for Member service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1147,6 +1263,10 @@ var Member_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Sees",
 			Handler:    _Member_Sees_Handler,
+		},
+		{
+			MethodName: "WritePacks",
+			Handler:    _Member_WritePacks_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

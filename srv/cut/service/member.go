@@ -2,6 +2,7 @@ package service
 
 import (
 	"context"
+	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -37,7 +38,7 @@ type Store interface {
 	Size(file.BlockID) (bytes int, here bool)
 }
 
-// MemberConfig is what a Member needs of its node. All fields but Flush are required.
+// MemberConfig is what a Member needs of its node. Flush may be nil, and so may RunWriter with ReadBlock.
 type MemberConfig struct {
 	Dir      string // is made when it is first needed
 	Replicas tree.Replicas
@@ -48,6 +49,10 @@ type MemberConfig struct {
 	// Flush commits the node's changes to files with write-back.
 	Flush func(context.Context) error
 	Log   *slog.Logger
+	// RunWriter runs `dcctl backup write-packs` with the input that feed writes, and returns its output.
+	RunWriter func(ctx context.Context, feed func(context.Context, io.Writer) error) ([]byte, error)
+	// ReadBlock is [Coordinator.ReadBlock].
+	ReadBlock func(context.Context, *cutpb.ReadBlockRequest) (*cutpb.ReadBlockReply, error)
 }
 
 // A Member is one node's part in all cuts. Only daemons and root may call its service.
@@ -55,6 +60,7 @@ type Member struct {
 	cutpb.UnimplementedMemberServer
 	cfg     MemberConfig
 	changed chan struct{} // wakes Run
+	writing chan struct{} // has an element for each process that writes packs
 	last    recordFile
 
 	mu        sync.Mutex
@@ -67,6 +73,7 @@ type Member struct {
 // blocks for the time of a lease, in which the coordinator renews its own.
 func NewMember(cfg MemberConfig) *Member {
 	m := &Member{cfg: cfg, changed: make(chan struct{}, 1), leases: map[uint64]*lease{}}
+	m.writing = make(chan struct{}, maxPackWriters)
 	m.last.load(cfg.Dir, cfg.Log)
 	if _, err := os.Stat(filepath.Join(cfg.Dir, runningFile)); err == nil {
 		m.leases[restartLease] = &lease{expires: time.Now().Add(leaseTime)}

@@ -43,13 +43,21 @@ func (s *source) order() []dc.NodeID {
 	return slices.Clone(s.nodes)
 }
 
-func (c *Coordinator) source(req *cutpb.PageRequest) (*source, error) {
+func (c *Coordinator) find(id uint64) (*openCut, error) {
 	c.mu.Lock()
-	cut := c.cuts[req.Cut]
+	cut := c.cuts[id]
 	c.mu.Unlock()
 	if cut == nil {
 		return nil, dc.Errorf(dc.Stale, "backup", "", "the cut has ended, because the daemon has restarted or "+
 			"dcctl was stopped for %v; run the backup again", leaseTime)
+	}
+	return cut, nil
+}
+
+func (c *Coordinator) source(req *cutpb.PageRequest) (*source, error) {
+	cut, err := c.find(req.Cut)
+	if err != nil {
+		return nil, err
 	}
 	g := dc.GroupID(req.Group)
 	if s := cut.sources[g]; s != nil && !s.released.Load() {

@@ -99,7 +99,7 @@ func (s *Service) find(ctx context.Context) (*work.Job, *schedule, error) {
 
 func (s *Service) makeSpec(ctx context.Context, req *cutpb.SetScheduleRequest) ([]byte, error) {
 	wanted := req.Schedule
-	if wanted.GetDestination() == "" || wanted.EverySeconds < 1 || wanted.Keep < 0 {
+	if wanted.GetDestination() == "" || wanted.EverySeconds < 1 || wanted.Keep < 0 || wanted.Writers < 0 {
 		return nil, dc.Errorf(dc.Invalid, "", "", "a schedule needs a destination and an interval")
 	}
 	wanted.Cluster, wanted.Encrypted = s.env.Cluster, len(req.Secrets.GetRecipients()) > 0

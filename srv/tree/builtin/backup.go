@@ -2,6 +2,8 @@ package builtin
 
 import (
 	"context"
+	"io"
+	"os"
 	"path/filepath"
 
 	"missingos/scheduler/driver"
@@ -16,9 +18,10 @@ import (
 // backupTree serves `dcctl backup`. It has no directory below /dc.
 func (b *set) backupTree() tree.Tree {
 	return tree.Tree{Name: "backup", Open: func(env *tree.Env) (tree.Parts, error) {
+		coordinator := service.NewCoordinator(env, b.data)
 		member := service.NewMember(service.MemberConfig{
 			Dir: filepath.Join(env.Dir, "backup"), Replicas: env.Replicas, Store: b.store, Disk: env.Disk, Log: env.Log,
-			Flush: b.writeback.Flush,
+			Flush: b.writeback.Flush, RunWriter: runPackWriter, ReadBlock: coordinator.ReadBlock,
 			Delete: func(ctx context.Context, ids []file.BlockID) error {
 				req := &dcpb.BlockDeleteRequest{}
 				for _, id := range ids {
@@ -31,10 +34,19 @@ func (b *set) backupTree() tree.Tree {
 		b.blocks.SetRetain(member.Retain)
 		env.Registry.MustRegister(member.Metrics()...)
 		return tree.Parts{
-			Register: member.Register, RegisterAdmin: service.NewCoordinator(env, b.data).Register,
+			Register: member.Register, RegisterAdmin: coordinator.Register,
 			Run: []tree.Loop{member.Run},
 		}, nil
 	}}
+}
+
+// runPackWriter uses the dcctl that is installed beside the daemon.
+func runPackWriter(ctx context.Context, feed func(context.Context, io.Writer) error) ([]byte, error) {
+	self, err := os.Executable()
+	if err != nil {
+		return nil, err
+	}
+	return driver.RunPiped(ctx, []string{filepath.Join(filepath.Dir(self), "dcctl"), "backup", "write-packs"}, feed)
 }
 
 // backupJobsTree lets jobs make backups, and serves their schedule. It uses the jobs tree, and has no directory.
