@@ -96,7 +96,8 @@ func (c *cluster) add(node int) {
 	c.must(err)
 	defer log.Close()
 	daemon := c.nets[node].Command(dcd, "run", "--dir", c.path(node, "state"), "--reserve", "1G",
-		"--store", c.path(node, "disk"), "--store-size", fmt.Sprint(c.diskBytes), "--metrics", "127.0.0.1:7771")
+		"--store", c.path(node, "disk"), "--store-size", fmt.Sprint(c.diskBytes),
+		"--metrics", "127.0.0.1:7771") // for profiles of a slow step
 	daemon.Stderr = log
 	c.must(daemon.Start())
 	c.daemons[node] = daemon

@@ -69,6 +69,13 @@ func loseDisk(c *cluster, node int) {
 // replaceNode destroys a node while it leads the files' group.
 func replaceNode(c *cluster, old, fresh int) {
 	c.awaitDcctl(1, "group", "move", "data/0", "--leader", nodeName(old))
+	leads := regexp.MustCompile(`(?m)^data/0 +\w+ +data +` + nodeName(old) + " ")
+	c.await("the new leader", func() error {
+		if out, err := c.dcctl(1, "status"); !leads.MatchString(out) {
+			return fmt.Errorf("the status is %s: %v", out, err)
+		}
+		return nil
+	})
 	c.stop(old, syscall.SIGKILL)
 	c.erase(old)
 	c.awaitDcctl(1, "node", "rm", nodeName(old))
