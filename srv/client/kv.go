@@ -123,13 +123,13 @@ type KV struct {
 	leases *RowLeases // nil without UseLeases
 
 	mu        sync.Mutex
-	routes    map[uint64]*kvRoutes   // by table
-	preparers map[dc.GroupID]*Client // see carrier
+	routes    map[uint64]*kvRoutes // by table
+	preparers map[preparer]*Client // see carrier
 }
 
 // NewKV makes it.
 func NewKV(c *Client, m *Meta) *KV {
-	k := &KV{c: c, meta: m, routes: map[uint64]*kvRoutes{}, preparers: map[dc.GroupID]*Client{}}
+	k := &KV{c: c, meta: m, routes: map[uint64]*kvRoutes{}, preparers: map[preparer]*Client{}}
 	k.gets.send, k.puts.send, k.puts.changes = k.sendGets, k.sendPuts, true
 	return k
 }

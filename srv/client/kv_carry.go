@@ -18,9 +18,17 @@ func (k *KV) carrier(g dc.GroupID, c *command.KVCommand) func(context.Context, d
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.preparers[g] == nil { // one for each group, since a prepare can wait for those to higher groups
-		k.preparers[g] = New(k.c.cfg)
-		k.preparers[g].routes = k.c.routes
+	p := preparer{g, c.GetPrepare().Repeats()}
+	if k.preparers[p] == nil {
+		k.preparers[p] = New(k.c.cfg)
+		k.preparers[p].routes = k.c.routes
 	}
-	return k.preparers[g].Mutate
+	return k.preparers[p].Mutate
+}
+
+// A preparer names the prepares that share a window of requests. One can wait for those to higher groups, and for a
+// repeated one.
+type preparer struct {
+	group   dc.GroupID
+	repeats bool
 }

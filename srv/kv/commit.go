@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"maps"
 	"math/rand/v2"
 	"slices"
 
@@ -29,9 +28,11 @@ const (
 // An attempt is one try at a transaction. A retry of the request makes another, and at most one of them commits.
 type attempt struct {
 	*term
-	request  dc.RequestID
-	decision *command.KVDecide
-	asked    []uint64 // the groups that may have prepared
+	request      dc.RequestID
+	decision     *command.KVDecide
+	parts        []*command.KVPart // of the decision, before votes have replaced any
+	asked        []uint64          // the groups that may have prepared
+	refusedTable uint64            // by a participant
 }
 
 // Commit runs a transaction of which this is the highest group. Every refusal that depends on a state goes through the
@@ -60,8 +61,8 @@ func (s *Service) Commit(ctx context.Context, r *dcpb.KVCommitRequest) (*command
 			return a.refuse(ctx, p.Txn.Table, err)
 		}
 	}
-	if table, err := a.prepareAll(brief); err != nil {
-		return a.refuse(ctx, table, err)
+	if err := a.prepareAll(brief); err != nil {
+		return a.refuse(ctx, a.refusedTable, err)
 	}
 	return a.decide(ctx)
 }
@@ -99,38 +100,45 @@ func (a *attempt) addPart(ctx context.Context, h *dcpb.Header, p *command.KVPart
 	return nil
 }
 
-// prepareAll asks the other groups in ascending order, so that transactions cannot wait for each other in a cycle.
-func (a *attempt) prepareAll(ctx context.Context) (refusedTable uint64, err error) {
-	c, byGroup := a.decision, map[uint64][]int{}
-	for i, p := range c.Parts {
+func (a *attempt) prepareAll(ctx context.Context) error {
+	c := a.decision
+	var groups []uint64
+	for _, p := range c.Parts {
 		if p.Group != uint64(a.r.Group()) {
-			byGroup[p.Group] = append(byGroup[p.Group], i)
+			groups = append(groups, p.Group)
 		}
 	}
-	if len(byGroup) == 0 {
-		return 0, nil
+	if len(groups) == 0 {
+		return nil
 	}
 	now := a.r.Clock()
-	err = a.r.Local(func(rd storage.Reader) error {
+	err := a.r.Local(func(rd storage.Reader) error {
 		c.Id = kv.NewTxnID(rd, now, rand.Uint64())
 		return nil
 	})
 	if err != nil {
-		return 0, err
+		return err
 	}
 	a.outbox.begin(c.Id, rowsOfParts(c.Parts))
 	kv.NoteRewrites(c.Parts)
-	for _, g := range slices.Sorted(maps.Keys(byGroup)) {
-		if table, err := a.prepareIn(ctx, g, byGroup[g]); err != nil {
-			return table, err
+	a.parts = slices.Clone(c.Parts)
+	return a.collectVotes(ctx, groups)
+}
+
+// collectVotes asks groups in ascending order, so that transactions cannot wait for each other in a cycle.
+func (a *attempt) collectVotes(ctx context.Context, groups []uint64) (err error) {
+	slices.Sort(groups)
+	for _, g := range slices.Compact(groups) {
+		if a.refusedTable, err = a.prepareIn(ctx, g); err != nil {
+			return err
 		}
 	}
-	if pruneVotes(c.Parts); c.SizeVT() > maxDecideBytes {
-		return 0, dc.Errorf(dc.TooLarge, opTxn, "",
+	if pruneVotes(a.decision.Parts); a.decision.SizeVT() > maxDecideBytes {
+		return dc.Errorf(dc.TooLarge, opTxn, "",
 			"the request and the values that both its branches get exceed %d MiB (MaxCommandBytes)",
 			dc.MaxCommandBytes/dc.MiB)
 	}
-	return 0, nil
+	return nil
 }
 
 // pruneVotes drops the results of a branch that cannot be chosen any more.
@@ -148,18 +156,26 @@ func pruneVotes(parts []*command.KVPart) {
 	}
 }
 
-// prepareIn replaces some parts of the decision by the votes of their group.
-func (a *attempt) prepareIn(ctx context.Context, g uint64, parts []int) (refusedTable uint64, err error) {
+// prepareIn replaces the parts of a group in the decision by its votes.
+func (a *attempt) prepareIn(ctx context.Context, g uint64) (refusedTable uint64, err error) {
 	c := &command.KVPrepare{Id: a.decision.Id, Coordinator: uint64(a.r.Group())}
 	if f := a.request.Fence; !f.IsZero() {
 		c.Fence = &command.KVFence{Lock: []byte(f.Lock), Token: f.Token}
 	}
-	for _, i := range parts {
-		c.Parts = append(c.Parts, a.decision.Parts[i])
+	var parts []int
+	for i, p := range a.parts {
+		if p.Group == g {
+			parts, c.Parts = append(parts, i), append(c.Parts, p)
+		}
 	}
-	c.Finish = a.outbox.piggyback(g, rowsOfParts(c.Parts))
+	again := slices.Contains(a.asked, g)
+	if again {
+		c.Finish = []*command.KVOutcome{{Id: c.Id}}
+	} else {
+		c.Finish = a.outbox.piggyback(g, rowsOfParts(c.Parts))
+	}
 	res, err := a.carry(ctx, g, c)
-	if res.GetRefusal() == nil {
+	if res.GetRefusal() == nil && !again {
 		a.asked = append(a.asked, g)
 	}
 	if errors.Is(err, dc.Unavailable) { // its text would call the outcome unknown
@@ -184,11 +200,14 @@ func (a *attempt) decide(ctx context.Context) (*command.KVResult, error) {
 		c.Forget = a.outbox.takeFinished()
 	}
 	p := a.newProposal(a.request, c)
+	if groups := a.earlyRefusers(); len(groups) > 0 && a.cfg.Formats.Check(dc.Format014) == nil {
+		p.revote = func(ctx context.Context) error { return a.revote(ctx, groups) }
+	}
 	res, err := p.run(ctx)
 	switch {
 	case !p.encoded:
 		a.forgetLater(c.Forget)
-		return a.refuse(ctx, 0, err)
+		return a.refuse(ctx, a.refusedTable, err)
 	case c.Id == nil:
 		return res, err
 	case len(res.GetOutcomes()) > 0 && bytes.Equal(res.Outcomes[0].Id, c.Id):
@@ -200,6 +219,44 @@ func (a *attempt) decide(ctx context.Context) (*command.KVResult, error) {
 		a.abort()
 	}
 	return res, err
+}
+
+// earlyRefusers returns the participants that found a unique value taken before all conditions' rows were locked.
+func (a *attempt) earlyRefusers() (groups []uint64) {
+	var lastCondition uint64
+	for _, p := range a.parts {
+		if len(p.Txn.Conditions) > 0 {
+			lastCondition = max(lastCondition, p.Group)
+		}
+	}
+	taken := func(res *command.KVResult) bool { return errors.Is(res.GetRefusal().Err(), dc.Exists) }
+	for _, p := range a.decision.Parts {
+		if p.Group < lastCondition && (taken(p.Vote.GetThen()) || taken(p.Vote.GetOtherwise())) {
+			groups = append(groups, p.Group)
+		}
+	}
+	return groups
+}
+
+// revote has participants vote again, now that the coordinator's rows are pinned. A pin does not hold back the end of a
+// transaction or a rename, so the rows must have no intent.
+func (a *attempt) revote(ctx context.Context, groups []uint64) error {
+	for _, p := range a.parts {
+		if p.Group != uint64(a.r.Group()) {
+			continue
+		}
+		err := a.r.Local(withTable(opTxn, p.Txn.Table, func(_ kv.Rows, open *kv.Table) (err error) {
+			for _, key := range kv.TxnKeys(p.Txn) {
+				err = cmp.Or(err, kv.CheckKey(opTxn, key), open.Readable(opTxn, key))
+			}
+			return err
+		}))
+		if err != nil {
+			a.refusedTable = p.Txn.Table
+			return err
+		}
+	}
+	return a.collectVotes(ctx, groups)
 }
 
 // refuse ends an attempt whose decision was not proposed. After a timeout the client is to try again under a new id.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -30,6 +31,9 @@ type proposal struct {
 	name         string
 	header       *dcpb.Header
 	replacements []uint64 // of the puts, by index
+
+	// revote, if set, updates the votes of a decision once its rows are pinned.
+	revote func(context.Context) error
 
 	elsewhereBytes uint64
 	uniqueTables   []uint64 // those of its tables that have a unique index and several groups
@@ -74,7 +78,11 @@ func (t *term) barrier(ctx context.Context) error {
 
 func (t *term) newProposal(id dc.RequestID, op proto.Message) *proposal {
 	p := &proposal{t: t, op: op, id: id, footprint: footprintOf(op)}
-	if p.prepare != nil && t.hasPrepared(p.prepare) {
+	switch {
+	case p.prepare == nil:
+	case p.prepare.Repeats(): // it has its locks, and must not queue behind those who wait for them
+		p.reads, p.rows = nil, nil
+	case t.hasPrepared(p.prepare):
 		// A retry gets the stored votes. It needs no other group, and must not queue behind those who wait for it.
 		p.uses, p.reads, p.rows = nil, nil, nil
 	}
@@ -200,9 +208,41 @@ func (p *proposal) check(ctx context.Context) error {
 	return nil
 }
 
-// encode adds the verdicts that unique indexes need, and reserves their values. The command is proposed even without
-// them, because only the log knows whether an earlier attempt was applied.
+// encode is the gate's last step. A value that is taken refuses a command only if the command's rows were the same
+// then as when it is applied, so such a verdict is obtained again with the rows pinned.
 func (p *proposal) encode(ctx context.Context) (body []byte, release func(), err error) {
+	for pins := p.revote != nil; ; pins = true {
+		leave, err := p.t.writers.enter(ctx, &p.footprint, pins)
+		if err != nil {
+			return nil, nil, err
+		}
+		body, reserved, taken, err := p.encodeWithVerdicts(ctx)
+		if err != nil {
+			leave()
+			return nil, nil, err
+		}
+		release = leave
+		if len(reserved) > 0 {
+			release = func() { p.t.reserved.add(reserved, -1); leave() }
+		}
+		if pins || !taken {
+			p.encoded = true
+			return body, release, nil
+		}
+		release()
+	}
+}
+
+// encodeWithVerdicts adds the verdicts that unique indexes need, and reserves their values. The command is proposed
+// even without them, because only the log knows whether an earlier attempt was applied.
+func (p *proposal) encodeWithVerdicts(
+	ctx context.Context,
+) (body []byte, reserved []kv.UniqueCheck, taken bool, err error) {
+	if p.revote != nil {
+		if err := p.revote(ctx); err != nil {
+			return nil, nil, false, err
+		}
+	}
 	t, latest := p.t, uint32(2)
 	if t.cfg.Spread() != nil {
 		latest = 1
@@ -212,14 +252,15 @@ func (p *proposal) encode(ctx context.Context) (body []byte, release func(), err
 	c.AnyRanges, c.Format013, c.ElsewhereBytes = c.Origins, t.cfg.Formats.Check(dc.Format013) == nil, p.elsewhereBytes
 	body = command.Append(nil, c)
 	checks, remotes, err := t.neededChecks(p.uniqueTables, body)
-	if p.encoded = err == nil; len(checks) == 0 {
-		return body, nil, err
+	if err != nil || len(checks) == 0 {
+		return body, nil, false, err
 	}
 	t.reserved.add(checks, +1)
 	if c.Verdicts, err = t.verdicts(ctx, checks, remotes); err != nil {
 		c.Unchecked = []byte(err.Error())
 	}
-	return command.Append(nil, c), func() { t.reserved.add(checks, -1) }, nil
+	taken = slices.ContainsFunc(c.Verdicts, func(v *command.KVVerdict) bool { return v.Taken != nil })
+	return command.Append(nil, c), checks, taken, nil
 }
 
 func localRecord(r replica.Replica, table uint64) (record *command.KVTable, err error) {

@@ -52,6 +52,7 @@ type term struct {
 	quotas                       sharedquota.Meter
 	verifies                     *chore // of unique indexes
 	reserved                     reservations
+	writers                      writers
 	mover                        mover
 	traffic                      traffic
 	stuck                        map[stuckRange]uint64 // see splitLarge; the chore of plans alone uses it

@@ -41,6 +41,8 @@ type World struct {
 	Abandon atomic.Bool
 	// Intercept, if set, is called before and after each proposal. Its error becomes that of the proposal.
 	Intercept atomic.Pointer[func(*command.KVCommand) error]
+	// AroundCall, if set, gets the request of each call between nodes, and must make the call.
+	AroundCall atomic.Pointer[func(request any, call func() error) error]
 
 	// Trash hears of the tables that go to the trash.
 	Trash metatest.Trash
@@ -208,7 +210,11 @@ func (c wire) Invoke(ctx context.Context, method string, args, reply any, _ ...g
 	late := func() { _ = c.Local.Invoke(context.WithoutCancel(ctx), method, args, unheard) }
 	return c.w.pass(func() error {
 		proto.Reset(reply.(proto.Message))
-		return c.Local.Invoke(ctx, method, args, reply)
+		call := func() error { return c.Local.Invoke(ctx, method, args, reply) }
+		if around := c.w.AroundCall.Load(); around != nil {
+			return (*around)(args, call)
+		}
+		return call()
 	}, func() func() { return late })
 }
 

@@ -102,6 +102,10 @@ func (t *Table) UniqueHolders(values [][]byte, clockMs int64) (all []*command.KV
 			}
 			if out.Pending, out.Claim = h.pending, bytes.Clone(h.claim); h.stored != nil {
 				out.Row = digestOf(pathOf(h.stored))
+				// The transaction that has locked the row must not wait for itself, in a branch that leaves the row alone.
+				if txn := LockedBy(t.r, t.id, pathOf(h.stored)); h.pending && txn != nil {
+					out.Claim = append([]byte{thenBranch | otherwiseBranch}, txn...)
+				}
 			}
 		}
 	}
