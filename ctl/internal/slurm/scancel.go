@@ -8,9 +8,11 @@ import (
 	"slices"
 	"strconv"
 	"syscall"
+	"time"
 
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 )
 
 // cancelOptions are the options of scancel.
@@ -118,21 +120,41 @@ func (e *Env) cancel(ctx context.Context, c *cancelOptions, j *job) error {
 	}
 	// The last first, so that pending ones do not start in the place of those that are cancelled.
 	slices.Reverse(chosen)
-	return e.eachElement(ctx, chosen, func(el *element) error { return e.control(el.dir(), verb) })
+	return e.eachElement(ctx, chosen, 0, func(el *element) error { return e.control(el.dir(), verb) })
 }
 
-// eachElement calls do for elements until it fails. It passes over those that have ended meanwhile.
-func (e *Env) eachElement(ctx context.Context, elements []element, do func(*element) error) error {
+// eachElement calls do for elements until it fails. It passes over those that end within wait after their failure.
+func (e *Env) eachElement(ctx context.Context, elements []element, wait time.Duration, do func(*element) error) error {
 	for i := 0; i < len(elements) && ctx.Err() == nil; i++ {
-		el := &elements[i]
-		if err := do(el); err != nil {
-			now, _ := e.jobs(ctx, query{ids: []jobID{{number: el.job.ID}}})
-			if len(now) == 0 || int(el.task) >= len(now[0].elements) || !now[0].elements[el.task].state.ended() {
-				return err
-			}
+		if err := e.unlessEnded(ctx, do(&elements[i]), wait, elements[i:i+1]); err != nil {
+			return err
 		}
 	}
 	return nil
+}
+
+// unlessEnded returns err, or nil if the elements, which are of one job, all end within wait.
+func (e *Env) unlessEnded(ctx context.Context, err error, wait time.Duration, elements []element) error {
+	if err == nil {
+		return nil
+	}
+	pause := retry.Backoff{First: 20 * time.Millisecond, Max: time.Second}
+	for began := time.Now(); ; {
+		now, _ := e.jobs(ctx, query{ids: []jobID{{number: elements[0].job.ID}}})
+		if len(now) == 0 {
+			return err
+		}
+		all := now[0].elements
+		runsOn := func(el element) bool {
+			return int(el.task) >= len(all) || !all[el.task].state.ended()
+		}
+		if !slices.ContainsFunc(elements, runsOn) {
+			return nil
+		}
+		if isRefusal(err) || time.Since(began) >= wait || !pause.Wait(ctx) {
+			return err
+		}
+	}
 }
 
 // signal sends the signal of the options to elements of one job. whole says that those are all of its live ones.
@@ -146,7 +168,8 @@ func (e *Env) signal(ctx context.Context, c *cancelOptions, chosen []element, wh
 	case toScripts && !atOnce && len(chosen) > dc.MaxJobSignals:
 		return fmt.Errorf("signal the scripts of the whole array, or of at most %d jobs (MaxJobSignals)", dc.MaxJobSignals)
 	}
-	err := e.eachElement(ctx, chosen, func(el *element) (err error) {
+	// A signal that ends the task also breaks the session that delivers it. The scheduler hears of the end only later.
+	err := e.eachElement(ctx, chosen, dc.OpTimeout, func(el *element) (err error) {
 		if !c.batch || c.full {
 			err = e.signalSteps(ctx, j.Dir, el.task, c.signal)
 		}
@@ -156,7 +179,7 @@ func (e *Env) signal(ctx context.Context, c *cancelOptions, chosen []element, wh
 		return err
 	})
 	if err == nil && toScripts && atOnce {
-		err = e.control(j.Dir, line)
+		err = e.unlessEnded(ctx, e.control(j.Dir, line), 0, chosen)
 	}
 	return err
 }
