@@ -34,6 +34,7 @@ type incoming struct {
 	rows     uint64
 	last     []byte // the last row's key; what comes next comes after it
 	taken    uint64 // bytes of rows, before compression
+	stored   int64  // about the bytes that they will take in tables
 	unsynced int
 	whole    bool // the last frame is there
 
@@ -84,8 +85,13 @@ func (in *incoming) adopt(sr *snapshotReader) {
 func (in *incoming) count(sr *snapshotReader, rows []physicalRow) {
 	in.rows += uint64(len(rows))
 	in.taken += uint64(len(sr.payload))
-	if n := len(rows); n > 0 {
-		in.last = append(in.last[:0], rows[n-1].key...)
+	for _, r := range rows {
+		shared := 0 // tables leave out common prefixes
+		for shared < min(len(r.key), len(in.last)) && r.key[shared] == in.last[shared] {
+			shared++
+		}
+		in.stored += int64(len(r.key) - shared + len(r.value) + versionOverhead)
+		in.last = append(in.last[:0], r.key...)
 	}
 }
 

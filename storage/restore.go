@@ -3,11 +3,13 @@ package storage
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/dgraph-io/badger/v4"
@@ -26,6 +28,10 @@ type Fetch func(ctx context.Context, p Pull) (io.ReadCloser, error)
 const (
 	fetchTries = 4                      // in a row that bring nothing
 	fetchPause = 250 * time.Millisecond // after the first of them; after each further one twice as long
+
+	// spaceWait is how long a transfer that is out of space keeps its rows. The senders let its state go meanwhile, and
+	// a later one may be smaller.
+	spaceWait = 2 * time.Minute
 )
 
 // A Receipt is how far a snapshot is that a shard receives.
@@ -94,7 +100,8 @@ func (s *Shard) Restore(ctx context.Context, atLeast dc.Index, fetch Fetch) erro
 	if err == nil {
 		err = s.install(ctx, in)
 	}
-	if errors.Is(err, dc.Corrupt) {
+	noSpace := errors.Is(err, dc.NoSpace) || errors.Is(err, syscall.ENOSPC)
+	if errors.Is(err, dc.Corrupt) || noSpace && s.Transfer().Stalled > spaceWait {
 		err = errors.Join(err, in.clear()) // the next try must not begin with the same
 	}
 	if s.incoming = in.mark.Index; err != nil {
@@ -149,6 +156,9 @@ func (s *Shard) ask(ctx context.Context, in *incoming, fetch Fetch) (got bool, e
 
 // install makes the state that in holds the shard's.
 func (s *Shard) install(ctx context.Context, in *incoming) error {
+	if err := s.checkFits(in); err != nil {
+		return err
+	}
 	s.apply.Lock()
 	defer s.apply.Unlock()
 	if err := s.writeRecentApplying(); err != nil {
@@ -177,6 +187,18 @@ func (s *Shard) install(ctx context.Context, in *incoming) error {
 	s.mu.Unlock()
 	for _, fn := range s.observers {
 		fn(l.applied, []any{Restored{}})
+	}
+	return nil
+}
+
+// checkFits refuses a state whose tables would use up the disk. MakeRoom notices that too late if there are several,
+// since Badger writes them in the background.
+func (s *Shard) checkFits(in *incoming) error {
+	const spareBytes = 2 * tableBytesMax
+	needed, usable := in.stored+spareBytes, s.freeBytes()+s.cfg.ReleasableBytes()
+	if in.stored > tableBytesMax && needed > usable {
+		return fmt.Errorf("the state needs %d MiB, and %d MiB can be used: %w",
+			needed/dc.MiB, usable/dc.MiB, syscall.ENOSPC)
 	}
 	return nil
 }

@@ -3,6 +3,7 @@ package storage
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -12,6 +13,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"missingos/srv/dc"
 )
@@ -389,4 +391,54 @@ func TestARestoreStopsLoadingWhenTheDiskIsFull(t *testing.T) {
 	if err := to.Restore(t.Context(), 0, sending(stream)); err != nil || mustHash(t, to) != mustHash(t, from) {
 		t.Errorf("with space again, got %v or another state", err)
 	}
+}
+
+// The rows would otherwise keep the disk full, even when the sender's state has become small enough.
+func TestAPullThatStaysWithoutSpaceRemovesItsRows(t *testing.T) {
+	t.Parallel()
+	dice := rand.New(rand.NewPCG(1, 2))
+	whole := streamOf(t, applied(t, noisy(60, dice), dice), SnapshotFormat)
+	for cause, wantKept := range map[error]bool{dc.NoSpace: false, syscall.ENOSPC: false, dc.Unavailable: true} {
+		to := applied(t, nil, dice)
+		keepsRows := func() bool {
+			err := to.Restore(t.Context(), 1, func(ctx context.Context, p Pull) (io.ReadCloser, error) {
+				if p.At == 0 {
+					return sending(whole[:len(whole)/2])(ctx, p)
+				}
+				return nil, cause
+			})
+			if !errors.Is(err, cause) {
+				t.Fatalf("got %v, want %v", err, cause)
+			}
+			info, err := os.Stat(filepath.Join(to.dir, incomingFile))
+			return err == nil && info.Size() > 0
+		}
+		for range 2 {
+			if !keepsRows() {
+				t.Errorf("%v: the rows are removed at once", cause)
+			}
+		}
+		to.transfer.advanced = time.Now().Add(-time.Hour)
+		if got := keepsRows(); got != wantKept {
+			t.Errorf("%v: the rows are kept after an hour: %v", cause, got)
+		}
+	}
+}
+
+// Badger writes several tables at a time through memory maps, so running out of space would kill the process.
+func TestAStateThatCannotFitIsNotBuilt(t *testing.T) {
+	t.Parallel()
+	from := applied(t, nil, nil)
+	applyRows(from, "big k%d 200000", 100)
+	stream := streamOf(t, from, SnapshotFormat)
+	cfg, ballast := testConfig(t), int64(0)
+	cfg.hooks.freeBytes = func() int64 { return 16 * dc.MiB }
+	cfg.ReleasableBytes = func() int64 { return ballast }
+	to := mustOpen(t, t.TempDir(), cfg)
+	defer mustClose(t, to)
+	if err := to.Restore(t.Context(), 1, sending(stream)); !errors.Is(err, syscall.ENOSPC) {
+		t.Fatalf("20 MB of rows in 16 MiB: %v", err)
+	}
+	ballast = 16 * dc.MiB
+	must(t, to.Restore(t.Context(), 1, sending(stream)))
 }

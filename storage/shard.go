@@ -47,6 +47,8 @@ type Config struct {
 	// MakeRoom, if set, is called before Badger writes rows or a table through a memory map. It may free space. If it
 	// returns an error, the shard fails instead of writing.
 	MakeRoom func() error
+	// ReleasableBytes, if set, returns how much MakeRoom can still free.
+	ReleasableBytes func() int64
 	// Full, if set, tells whether the node lacks space, inodes or descriptors. An idle shard then leaves its files as
 	// they are, since closing and opening them takes all three, unless that frees space; see reclaim.go.
 	Full func() bool
@@ -113,6 +115,9 @@ func (c *Config) setDefaults() error {
 	}
 	if c.MakeRoom == nil {
 		c.MakeRoom = func() error { return nil }
+	}
+	if c.ReleasableBytes == nil {
+		c.ReleasableBytes = func() int64 { return 0 }
 	}
 	if c.Full == nil {
 		c.Full = func() bool { return false }

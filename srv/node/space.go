@@ -253,6 +253,8 @@ func (s *space) sizes() (free, total uint64) {
 	return now.free.bytes, now.totalBytes
 }
 
+func (s *space) ballastBytes() int64 { return int64(s.state.Load().ballast.bytes) }
+
 func (s *space) isFull() bool { return s.state.Load().full != nil }
 
 // isNearlyFull tells whether shards should reclaim the space of deleted rows. Blocks are refused before the node is
