@@ -78,6 +78,8 @@ type Group struct {
 	committed          atomic.Uint64 // the highest commit index that a leader has told; see joining.go
 	pulling            atomic.Uint64 // the node that sends a snapshot, zero if none does
 
+	pullLacksSpace atomic.Bool // the last pull has failed for that reason
+
 	comparing sync.Mutex
 	wrong     atomic.Pointer[wrong] // set while the content is wrong
 	marking   sync.Mutex            // held while wrong and wrongFile change, so that they agree

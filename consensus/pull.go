@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"sync"
+	"syscall"
 	"time"
 
 	"missingos/consensus/transport"
@@ -76,12 +77,16 @@ type puller struct {
 }
 
 // run restores the state. What an earlier attempt has left is held from the start, since reading it again takes long.
+// Not so if that attempt ran out of space: a hold keeps deleted rows on the sources' disks, and this node may get space
+// only after those have shrunk.
 func (p *puller) run() error {
 	defer p.stop()
-	if at, _ := p.restoring(); uint64(at) >= p.manifest.Index {
+	if at, _ := p.restoring(); uint64(at) >= p.manifest.Index && !p.g.pullLacksSpace.Load() {
 		p.keep(uint64(at))
 	}
-	return p.g.cfg.Machine.Restore(p.g.ctx, dc.Index(p.manifest.Index), p.fetch)
+	err := p.g.cfg.Machine.Restore(p.g.ctx, dc.Index(p.manifest.Index), p.fetch)
+	p.g.pullLacksSpace.Store(errors.Is(err, dc.NoSpace) || errors.Is(err, syscall.ENOSPC))
+	return err
 }
 
 func (p *puller) restoring() (at dc.Index, stalled time.Duration) {

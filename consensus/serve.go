@@ -145,6 +145,17 @@ func (s *holds) sweep(now time.Time) bool {
 	return len(s.all) > 0 || now.Sub(s.asked) <= s.linger
 }
 
+// dropUnused releases the states that are not being sent. A full node needs the space of their deleted rows.
+func (s *holds) dropUnused() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, h := range slices.Clone(s.all) {
+		if h.users == 0 {
+			s.dropLocked(h)
+		}
+	}
+}
+
 func (s *holds) count() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -49,6 +49,9 @@ func (g *Group) suspects(leader dc.NodeID, now time.Time) (silent, crashed bool)
 // tune chooses Raft's settings, and lets held states go whose time is over. It is called by the host's watch only.
 func (g *Group) tune() {
 	t, at := g.host.cfg.Timing, time.Now()
+	if g.holds.count() > 0 && g.host.cfg.space().Full {
+		g.holds.dropUnused()
+	}
 	now := tuning{leading: g.raft.State() == raft.Leader, held: g.awaitsTransfer(g.holds.sweep(at))}
 	if leader, _ := g.Leader(); !now.leading && leader != 0 {
 		now.urgent, now.crashed = g.suspects(leader, at)
