@@ -36,8 +36,9 @@ func dataGroupCommands() []*Command {
 		{
 			Noun: "data", Verb: "slots",
 			Short: "list the slots of /dc/data that hold files, and their groups",
-			Long: "A slot is a range of inode numbers, and the unit that moves between groups. A file stays in " +
-				"the slot of the directory in which it was created; its slot is its inode number divided by 2^52. " +
+			Long: "A slot is a set of inode numbers, and the unit that moves between groups. A file stays in " +
+				"the slot of the directory in which it was created, until `dcctl data split` gives it to a new one. " +
+				"Slots from 2048 on come from splits; otherwise a file's slot is its inode number divided by 2^52. " +
 				"Prints one line for each slot: its group, its files (counted up to 100,000, then marked with +) " +
 				"and its load in calls per second.",
 			Example: "dcctl data slots\necho $(( $(stat -c %i /dc/data/home) >> 52 ))",
@@ -50,7 +51,7 @@ func dataGroupCommands() []*Command {
 			Long: "One group is limited by one leader and three disks. This command creates more groups and " +
 				"spreads new directories over them, with everything that is created in them. --dirs chooses which " +
 				"directories: `top` (the first two levels, and those whose parent has 512 subdirectories), `all` " +
-				"or `none`. Existing files stay where they are; see `dcctl data move`.\n" +
+				"or `none`. Existing files stay where they are; see `dcctl data move` and `dcctl data split`.\n" +
 				"A change that spans two groups is still atomic, but takes three Raft commands instead of one. The " +
 				"number of groups never shrinks. From six nodes on, the planner spreads directories automatically; " +
 				"see `dcctl data planner`.",
@@ -84,6 +85,7 @@ func dataGroupCommands() []*Command {
 			},
 			Run: runDataMove,
 		},
+		dataSplitCommand(),
 		dataPlannerCommand(),
 	}
 }

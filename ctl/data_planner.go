@@ -13,10 +13,11 @@ func dataPlannerCommand() *Command {
 	return &Command{
 		Noun: "data", Verb: "planner", Args: "[on|off]",
 		Short: "show automatic rebalancing of /dc/data, or turn it on or off",
-		Long: "From six nodes on, the planner creates one data group for every three nodes and spreads new " +
-			"directories over them. That cannot be undone. When there are several groups, it moves slots one " +
-			"at a time from groups that are large, or have been busy for a minute, to other groups.\n" +
-			"While the planner is off, only `dcctl data spread` and `dcctl data move` make such changes. " +
+		Long: "The planner creates one data group for every three nodes, or for every 16 million files if that " +
+			"makes more, and spreads new directories over them. That cannot be undone. When there are several " +
+			"groups, it moves slots one at a time from groups that are large, or have been busy for a minute, to " +
+			"other groups. It splits a slot that is too large to move.\n" +
+			"While the planner is off, only `dcctl data spread`, `split` and `move` make such changes. " +
 			"Turning it off cancels a move that has not been committed yet. It is on in a new cluster.",
 		Example: "dcctl data planner\ndcctl data planner off",
 		Run:     runDataPlanner,

@@ -98,7 +98,7 @@ func (n *inode) noteOthersLocked() file.Revision {
 // guardClone makes the source of c durable if its blocks will replace bytes of the target, whoever wrote them.
 // It makes c depend on what it has seen: the source as it was synced, or a target that has no such bytes.
 func (f *FS) guardClone(ctx context.Context, c *file.Clone) error {
-	if c.From.Slot() != c.To.Slot() { // it is copied, as any write
+	if !file.MayShareSlot(c.From, c.To) { // it is copied, as any write
 		return nil
 	}
 	target, err := f.cfg.Service.Stat(ctx, c.To, 0)

@@ -90,7 +90,7 @@ func (f *FS) statAbove(ctx context.Context, ino file.Ino) (file.Attr, error) {
 // trash, it returns the zero Attr too.
 func (f *FS) statAboveRemoval(ctx context.Context, dir, ino file.Ino) (file.Attr, error) {
 	finder := f.trashFinder
-	if finder == nil || ino.Slot() == dir.Slot() || f.trash.seen.Load() {
+	if finder == nil || f.trash.seen.Load() {
 		return f.statAbove(ctx, ino)
 	}
 	if time.Since(timeOf(f.trash.silent.Load())) > failureRecent {

@@ -118,12 +118,12 @@ type (
 
 // query runs a read on the leader of ino's group.
 func (d *Data) query(ctx context.Context, ino file.Ino, call dataCall) error {
-	return d.follow(ctx, ino.Slot(), func(ctx context.Context, g *dataGroup) error { return g.query(ctx, call) })
+	return d.follow(ctx, ino, func(ctx context.Context, g *dataGroup) error { return g.query(ctx, call) })
 }
 
 // ask is query for an answer that may be kept: in that cache, by that ticket.
 func (d *Data) ask(ctx context.Context, ino file.Ino, call dataCall) (cache *holder.Cache, t holder.Ticket, err error) {
-	err = d.follow(ctx, ino.Slot(), func(ctx context.Context, g *dataGroup) error {
+	err = d.follow(ctx, ino, func(ctx context.Context, g *dataGroup) error {
 		cache, t = g.cache, g.cache.Ask(ino)
 		if d.overlayOf(ino) != nil && ctx.Value(forChildren{}) == nil {
 			t = holder.Ticket{} // the leader then recalls it
@@ -139,7 +139,7 @@ func (d *Data) ask(ctx context.Context, ino file.Ino, call dataCall) (cache *hol
 // change runs a mutation about inos on the leader of the first one's group and gives what it answers with. The caller ends own, whatever the error.
 // Of inodes in other groups this node hears as any other does.
 func (d *Data) change(ctx context.Context, inos []file.Ino, call dataChange) (own *holder.Change, out *dcpb.DataAttrReply, err error) {
-	err = d.follow(ctx, inos[0].Slot(), func(ctx context.Context, g *dataGroup) error {
+	err = d.follow(ctx, inos[0], func(ctx context.Context, g *dataGroup) error {
 		if own != nil {
 			own.End(nil, dc.WrongEpoch, nil)
 		}
@@ -342,7 +342,7 @@ func (d *Data) Make(ctx context.Context, m file.Make) (a file.Attr, existed bool
 	if f := m.Fill; f != nil {
 		q.Fill = &dcpb.DataFill{Data: f.Data, Mtime: f.Mtime, XattrName: f.XattrName, XattrValue: f.XattrValue}
 	}
-	group := &d.groups[d.GroupOf(m.Dir.Slot())]
+	group := &d.groups[d.GroupOfInode(m.Dir)]
 	generation := group.cache.Generation()
 	if m.Open {
 		q.Session, q.Opened = d.session, d.beginMake()
@@ -426,7 +426,7 @@ func (d *Data) Rename(ctx context.Context, dir file.Ino, name string, newDir fil
 	}
 	moved, replaced := d.cacheOf(dir).Named(dir, name), d.cacheOf(newDir).Named(newDir, newName)
 	inos := []file.Ino{dir, newDir, moved, replaced}
-	if d.GroupOf(newDir.Slot()) < d.GroupOf(dir.Slot()) { // renames in both directions take turns in one group, and do not refuse each other in two
+	if d.GroupOfInode(newDir) < d.GroupOfInode(dir) { // renames in both directions take turns in one group, and do not refuse each other in two
 		inos[0], inos[1] = newDir, dir
 	}
 	own, out, err := d.change(ctx, inos, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {

@@ -22,14 +22,14 @@ func (d *Data) Claimed(ino file.Ino) (modes file.Claim, buffer uint64, err error
 	if err := d.c.cfg.Formats.Check(dc.Format012); err != nil {
 		return 0, 0, err
 	}
-	modes, buffer = d.groups[d.GroupOf(ino.Slot())].leases.Claimed(ino)
+	modes, buffer = d.groups[d.GroupOfInode(ino)].leases.Claimed(ino)
 	return modes, buffer, nil
 }
 
 // Claim blocks until this node has been granted want on a file that it has open. It returns dc.TextBusy if another
 // node runs a file that is to be written, or the reverse. reclaim says that the node relies on the claims already.
 func (d *Data) Claim(ctx context.Context, ino file.Ino, want file.Claim, reclaim bool) error {
-	return d.follow(ctx, ino.Slot(), func(ctx context.Context, g *dataGroup) error {
+	return d.follow(ctx, ino, func(ctx context.Context, g *dataGroup) error {
 		backoff := retry.Backoff{First: claimPoll, Max: maxBackoff / 4, Jitter: retry.Around}
 		for {
 			if modes, _, err := d.Claimed(ino); err != nil || modes&want == want {

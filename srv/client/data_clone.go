@@ -49,6 +49,18 @@ type cloneName struct {
 type cloneBatch struct {
 	slot    uint16
 	foreign file.Ino
+	linked  file.Ino // an earlier copy of the source, if a split has put the two in different slots
+}
+
+func (x *cloning) batchOf(n *cloneName) cloneBatch {
+	batch := cloneBatch{slot: x.d.SlotOf(n.from)}
+	if x.d.SlotOf(n.dir.to) != batch.slot {
+		batch.foreign = n.dir.to
+	}
+	if first := x.copied[n.from]; first != nil && x.d.SlotOf(first.to) != batch.slot {
+		batch.linked = first.to
+	}
+	return batch
 }
 
 // CloneTree copies a file or tree as it is at one moment, without copying its blocks. The copy appears whole or not at
@@ -145,10 +157,7 @@ func (x *cloning) list(ctx context.Context, dir *cloneName) error {
 			}
 			n := &cloneName{dir: dir, name: e.Name, from: e.Attr.Ino, isDir: e.Attr.IsDir(), names: e.Attr.Nlink}
 			n.bytes = e.Attr.Allocated
-			batch := cloneBatch{slot: n.from.Slot()}
-			if dir.to.Slot() != batch.slot {
-				batch.foreign = dir.to
-			}
+			batch := x.batchOf(n)
 			x.batches[batch] = append(x.batches[batch], n)
 		}
 		if x.queued += len(page); x.queued >= cloneQueued {
@@ -180,8 +189,15 @@ func (x *cloning) copyNames(ctx context.Context, names []*cloneName) error {
 		if err := x.renew(ctx); err != nil {
 			return err
 		}
-		step, sent, rest := x.nextCopy(names)
-		out, err := x.send(ctx, sent[0].from, step, 0)
+		var sent, rest []*cloneName
+		var out *dcpb.DataCloneTreeReply
+		// A refusal may tell of a split that divides the batch, so each attempt chooses its names.
+		err := x.d.follow(ctx, names[0].from, func(ctx context.Context, g *dataGroup) (err error) {
+			var step *command.DataCloneTree
+			step, sent, rest = x.nextCopy(names)
+			out, err = x.sendTo(ctx, g, step, 0)
+			return err
+		})
 		if err != nil {
 			return dc.Wrap(err, "clone", sent[0].source())
 		}
@@ -201,9 +217,9 @@ func (x *cloning) copyNames(ctx context.Context, names []*cloneName) error {
 // nextCopy makes a command of some names. A file's second name must wait until the number of its copy is known.
 func (x *cloning) nextCopy(names []*cloneName) (step *command.DataCloneTree, sent, rest []*cloneName) {
 	step = &command.DataCloneTree{Step: command.DataCloneTree_STEP_COPY, Snapshot: uint64(x.snapshot)}
-	making := map[file.Ino]bool{}
+	making, batch := map[file.Ino]bool{}, x.batchOf(names[0])
 	for _, n := range names {
-		if len(sent) == file.CloneEntries || making[n.from] {
+		if len(sent) == file.CloneEntries || making[n.from] || len(sent) > 0 && x.batchOf(n) != batch {
 			rest = append(rest, n)
 			continue
 		}
@@ -262,13 +278,20 @@ func (x *cloning) step(
 func (x *cloning) send(
 	ctx context.Context, at file.Ino, step *command.DataCloneTree, frozen file.Ino,
 ) (out *dcpb.DataCloneTreeReply, err error) {
+	err = x.d.follow(ctx, at, func(ctx context.Context, g *dataGroup) (err error) {
+		out, err = x.sendTo(ctx, g, step, frozen)
+		return err
+	})
+	return out, err
+}
+
+func (x *cloning) sendTo(
+	ctx context.Context, g *dataGroup, step *command.DataCloneTree, frozen file.Ino,
+) (out *dcpb.DataCloneTreeReply, err error) {
 	now := x.d.now()
-	err = x.d.follow(ctx, at.Slot(), func(ctx context.Context, g *dataGroup) error {
-		return g.mutate(ctx, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) (err error) {
-			q := &dcpb.DataCloneTreeRequest{Header: h, Step: step, Now: now, Frozen: uint64(frozen)}
-			out, err = c.CloneTree(ctx, q)
-			return err
-		})
+	err = g.mutate(ctx, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) (err error) {
+		out, err = c.CloneTree(ctx, &dcpb.DataCloneTreeRequest{Header: h, Step: step, Now: now, Frozen: uint64(frozen)})
+		return err
 	})
 	return out, err
 }

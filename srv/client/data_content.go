@@ -329,7 +329,7 @@ func holdsOf(out *dcpb.DataHeldReply, ids []file.BlockID) ([]file.Hold, error) {
 // at the end of c.From, before bytes that lie in no block (0 if those come first: copy them), or after a bounded number of extents.
 // dc.Unsupported for files of two slots, which may come to be in two groups: copy them.
 func (d *Data) Clone(ctx context.Context, c file.Clone) (n int64, to file.Attr, err error) {
-	if c.From.Slot() != c.To.Slot() {
+	if d.inDifferentSlots(c.From, c.To) {
 		return 0, to, dc.Errorf(dc.Unsupported, "clone", c.To.String(),
 			"the files are in different slots; copy the data instead")
 	}

@@ -57,7 +57,7 @@ func (d *Data) spreadDirs(ctx context.Context, groups int, dirs string, planned 
 		return dc.Errorf(dc.Invalid, op, "", "there are %d groups; the number cannot shrink or exceed %d (MaxGroups)",
 			max(now.Groups, 1), file.MaxGroups)
 	case groups == 0 || groups > int(now.Groups):
-		if groups, err = d.makeGroups(ctx, groups); err != nil {
+		if groups, err = d.makeGroups(ctx, groups, planned); err != nil {
 			return err
 		}
 	}
@@ -84,13 +84,14 @@ func (d *Data) spreadDirs(ctx context.Context, groups int, dirs string, planned 
 }
 
 // makeGroups waits until the first want groups are whole; 0 is one for each node. It tells how many that is.
-func (d *Data) makeGroups(ctx context.Context, want int) (int, error) {
+// Only the planner, which goes by size too, may want more groups than there are nodes.
+func (d *Data) makeGroups(ctx context.Context, want int, planned bool) (int, error) {
 	for ask := 0; ; ask = want { // at first nothing is made
 		nodes, whole, err := d.wholeGroups(ctx, ask)
 		if err != nil {
 			return 0, err
 		}
-		if want = cmp.Or(want, min(nodes, file.MaxGroups)); want == 0 || want > nodes {
+		if want = cmp.Or(want, min(nodes, file.MaxGroups)); nodes == 0 || want > nodes && !planned {
 			return 0, dc.Errorf(dc.Invalid, "data spread", "",
 				"only %d nodes are up and have free space: there cannot be more groups than that", nodes)
 		}
@@ -124,17 +125,29 @@ func (d *Data) wholeGroups(ctx context.Context, want int) (nodes, whole int, err
 
 // Move moves a slot to a group, and returns when that serves it. ctx must allow for copying it; when ctx ends the move is called off, unless it has been decided.
 func (d *Data) Move(ctx context.Context, slot, to int) error {
+	if err := d.checkSlot(ctx, "data move", slot); err != nil {
+		return err
+	}
+	return d.follow(ctx, file.FirstIno(uint16(slot)), func(ctx context.Context, g *dataGroup) error {
+		return g.patiently(ctx, moveCall(slot, to))
+	})
+}
+
+// checkSlot refuses a slot about which there is no group to ask.
+func (d *Data) checkSlot(ctx context.Context, op string, slot int) error {
 	asking, cancel := context.WithTimeout(ctx, 2*dc.OpTimeout) // without a majority, it is not for ctx to end the wait
 	now, err := d.first().state(asking, false)
 	if cancel(); err != nil {
 		return err
 	}
-	if slot < 0 || slot >= file.Slots || file.FirstGroup(uint16(slot)) >= max(int(now.Groups), 1) {
-		return dc.Errorf(dc.Invalid, "data move", "", "there is no slot %d; see dcctl data slots", slot)
+	slots := file.MaxSlots
+	if d.c.cfg.Formats.Check(dc.Format014) != nil { // replicas of 0.13 would store another refusal than later ones
+		slots = file.Slots
 	}
-	return d.follow(ctx, uint16(slot), func(ctx context.Context, g *dataGroup) error {
-		return g.patiently(ctx, moveCall(slot, to))
-	})
+	if slot < 0 || slot >= slots || file.FirstGroup(uint16(slot)) >= max(int(now.Groups), 1) {
+		return dc.Errorf(dc.Invalid, op, "", "there is no slot %d; see dcctl data slots", slot)
+	}
+	return nil
 }
 
 func moveCall(slot, to int) dataCall {

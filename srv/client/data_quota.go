@@ -14,7 +14,7 @@ const quotaTimeout, silentQuotaTimeout = 3 * time.Second, 250 * time.Millisecond
 // QuotaUsage asks every group about a directory's quota. last is the previous result, if any. The group of the inode
 // near must answer, and the first time all must. Any other that is silent counts as it did in last.
 func (d *Data) QuotaUsage(ctx context.Context, dir, near file.Ino, last file.QuotaUsage) (file.QuotaUsage, error) {
-	timeout, nearby := quotaTimeout, d.GroupOf(near.Slot())
+	timeout, nearby := quotaTimeout, d.GroupOfInode(near)
 	if last.Silent {
 		timeout = silentQuotaTimeout
 	}

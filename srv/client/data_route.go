@@ -34,7 +34,7 @@ func (g *dataGroup) init(d *Data, number int) {
 	g.leases = holder.NewFiles(holder.FilesConfig{
 		Node: d.c.Node(), Session: d.session, Clock: d.cfg.Clock, Mount: g,
 		Stream: g.leader(d.c.Stream), Query: g.leader(d.c.Query),
-		Apart: func(ino file.Ino) bool { return d.GroupOf(ino.Slot()) != number || d.overlayOf(ino) != nil },
+		Apart: func(ino file.Ino) bool { return d.GroupOfInode(ino) != number || d.overlayOf(ino) != nil },
 	})
 	g.cache = g.leases.Cache
 }
@@ -89,6 +89,7 @@ func (g *dataGroup) state(ctx context.Context, slots bool) (out *dcpb.DataSpaceR
 	})
 	if err == nil {
 		g.d.places.atLeast(int(out.Groups))
+		g.d.places.learnSplits(out.Splits) // first, or inodes would seem to have left with their former slot
 		g.d.places.learn(out.Places)
 		g.used.Store(out.Used)
 		g.inodes.Store(out.Inodes)
@@ -100,8 +101,9 @@ func (g *dataGroup) state(ctx context.Context, slots bool) (out *dcpb.DataSpaceR
 type slotPlaces struct {
 	groups atomic.Int32 // there are at least so many
 
-	mu    sync.Mutex // of replacing moved
-	moved atomic.Pointer[map[uint16]*dcpb.DataSlot]
+	mu     sync.Mutex // of replacing moved and splits
+	splits atomic.Pointer[file.Splits]
+	moved  atomic.Pointer[map[uint16]*dcpb.DataSlot]
 }
 
 func (p *slotPlaces) count() int { return max(int(p.groups.Load()), 1) }
@@ -142,23 +144,29 @@ func (d *Data) GroupOf(slot uint16) int {
 // first is data/0, which knows how many groups there are, and has the locks of all files.
 func (d *Data) first() *dataGroup { return &d.groups[0] }
 
-func (d *Data) cacheOf(ino file.Ino) *holder.Cache { return d.groups[d.GroupOf(ino.Slot())].cache }
+func (d *Data) cacheOf(ino file.Ino) *holder.Cache { return d.groups[d.GroupOfInode(ino)].cache }
 
-// follow runs call, at least once, on the group that has a slot, and again as long as that answers dc.WrongEpoch: then nothing was done, nor will be under that request id.
-func (d *Data) follow(ctx context.Context, slot uint16, call func(context.Context, *dataGroup) error) error {
+// follow runs call, at least once, on the group that has an inode, and again as long as that answers dc.WrongEpoch: then nothing was done, nor will be under that request id.
+func (d *Data) follow(ctx context.Context, ino file.Ino, call func(context.Context, *dataGroup) error) error {
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
 	backoff := retry.Backoff{First: time.Millisecond, Max: maxBackoff / 4, Jitter: retry.Around}
 	for {
+		slot := d.SlotOf(ino)
 		g := &d.groups[d.GroupOf(slot)]
 		err := call(ctx, g)
 		if dc.KindOf(err) != dc.WrongEpoch {
 			return err
 		}
-		if _, err := g.state(ctx, false); err != nil {
-			return err
+		state, stateErr := g.state(ctx, false)
+		if stateErr != nil {
+			return stateErr
 		}
-		if d.GroupOf(slot) == g.number && !backoff.Wait(ctx) {
+		// A group knows how its slots came about, unless a recovery has lost a split that this node had heard of.
+		if d.SlotOf(ino) == slot && file.Splits(state.Splits).SlotOf(ino) != slot {
+			d.places.forgetSplit(slot)
+		}
+		if d.GroupOfInode(ino) == g.number && !backoff.Wait(ctx) {
 			return dc.Errorf(dc.KindOf(ctx.Err()), "", "", "%s: %v; does another data group lack a leader? see dcctl status", g.name, err)
 		}
 	}

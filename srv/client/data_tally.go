@@ -51,12 +51,12 @@ func (t *tallier) page(ctx context.Context) error {
 	last := t.stops[len(t.stops)-1]
 	var kept []*dcpb.DataStop
 	var out *dcpb.DataTallyReply
-	err := t.d.follow(ctx, file.Ino(last.Ino).Slot(), func(ctx context.Context, g *dataGroup) error {
+	err := t.d.follow(ctx, file.Ino(last.Ino), func(ctx context.Context, g *dataGroup) error {
 		var sent []*dcpb.DataStop
 		kept = nil
 		for _, at := range t.stops[from : len(t.stops)-1] {
 			// The rest of a directory waits for what lies above it, or those of its names that are other groups' would pile up.
-			if len(at.After) == 0 && t.d.GroupOf(file.Ino(at.Ino).Slot()) == g.number {
+			if len(at.After) == 0 && t.d.GroupOfInode(file.Ino(at.Ino)) == g.number {
 				sent = append(sent, at)
 			} else {
 				kept = append(kept, at)

@@ -43,7 +43,7 @@ func (d *Data) AwaitTrash(ctx context.Context, sinceMs int64) bool {
 
 // Trashless tells whether the cluster has never had a trash. It asks only the group of dir, which may not know.
 func (d *Data) Trashless(ctx context.Context, dir file.Ino) (bool, error) {
-	out, err := d.groups[d.GroupOf(dir.Slot())].state(ctx, false)
+	out, err := d.groups[d.GroupOfInode(dir)].state(ctx, false)
 	return out.GetClusterTrashless(), err
 }
 

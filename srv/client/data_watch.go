@@ -255,7 +255,7 @@ func (w *treeWatch) take(ctx context.Context, a watchAnswer) error {
 
 // checkDirectory ends the watch if its directory was removed unseen. It asks when the directory's group has been quiet.
 func (w *treeWatch) checkDirectory(ctx context.Context, f *changeFeed) {
-	if !w.unsure || !f.waiting || f.group.number != w.d.GroupOf(w.dir.Slot()) {
+	if !w.unsure || !f.waiting || f.group.number != w.d.GroupOfInode(w.dir) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, watchTimeout)

@@ -36,21 +36,23 @@ const (
 // A caller that is refused goes on under another request id, and an earlier attempt under this one may have been applied. So every refusal is the log's answer to c.
 func (s *Service) across(ctx context.Context, r replica.Replica, h *dcpb.Header, c *command.DataCommand, id dc.RequestID) (*command.DataResult, error) {
 	var share data.Share
-	if data.Borrows(c) || c.GetRepair() != nil {
+	borrows := data.Borrows(c) || c.GetRepair() != nil
+	if borrows {
 		c.Format_013 = s.cfg.Formats.Check(dc.Format013) == nil
 		c.Format_014 = s.cfg.Formats.Check(dc.Format014) == nil
-		err := r.Local(func(rd storage.Reader) error {
-			if share = data.LoadShare(rd); share.Spread() && c.GetMake() != nil {
-				s.chooseSlot(rd, r.Group(), share, c.GetMake())
-			}
-			return nil
-		})
-		if err != nil {
-			return nil, err
-		}
 	}
-	s.served(h, subject(c, share))
-	if !share.Spread() {
+	err := r.Local(func(rd storage.Reader) error {
+		if share = data.LoadShare(rd); share.Spread() && c.GetMake() != nil {
+			s.chooseSlot(rd, r.Group(), share, c.GetMake())
+		}
+		borrows = borrows || data.BorrowsTrash(rd, share, c)
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	s.served(h, share.SlotOf(subject(c, share)))
+	if !borrows || !share.Spread() {
 		return s.settled(ctx, r, h, c, id)
 	}
 	c.Version = max(c.Version, data.SpreadVersion)
@@ -71,7 +73,7 @@ func (s *Service) chooseSlot(rd storage.Reader, g dc.GroupID, share data.Share, 
 		return
 	}
 	dir, err := data.Inode(rd, file.Ino(m.Parent))
-	if err != nil || share.Dirs == file.SpreadTop && file.Ino(dir.Parent) != file.Root && dir.Nlink-2 < file.SpreadWide && !s.sheds(g, file.Ino(m.Parent).Slot()) {
+	if err != nil || share.Dirs == file.SpreadTop && file.Ino(dir.Parent) != file.Root && dir.Nlink-2 < file.SpreadWide && !s.sheds(g, share.SlotOf(file.Ino(m.Parent))) {
 		return
 	}
 	sum := sha256.Sum256(append(binary.BigEndian.AppendUint64(nil, m.Parent), m.Name...))
@@ -195,7 +197,7 @@ func (x *crossing) borrow(ctx context.Context, lack *data.Lack) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	res, err := x.s.askFenced(ctx, x.id.Fence, x.s.cfg.Groups.GroupOf(lack.Ino.Slot()), &command.DataCommand{Op: &command.DataCommand_Lend{Lend: l}})
+	res, err := x.s.askFenced(ctx, x.id.Fence, x.s.groupOf(lack.Ino), &command.DataCommand{Op: &command.DataCommand_Lend{Lend: l}})
 	switch {
 	case err == nil:
 		x.c.Loans = append(x.c.Loans, res.Loan)

@@ -35,7 +35,7 @@ func (s *Service) Ancestors(ctx context.Context, q *dcpb.DataStatRequest) (*dcpb
 		return nil, err
 	}
 	return out, r.View(ctx, func(rd storage.Reader) error {
-		if !data.LoadShare(rd).Has(dir.Slot()) {
+		if !data.LoadShare(rd).Owns(dir) {
 			return data.NotFree(dir)
 		}
 		for _, in := range data.Ancestors(rd, dir, ancestorsPage) {
@@ -119,7 +119,7 @@ func (c *accessCheck) ancestors(ctx context.Context, dir file.Ino) (above []*com
 	}
 	here := false
 	err := c.replica.Local(func(rd storage.Reader) error {
-		if here = data.LoadShare(rd).Has(dir.Slot()); here {
+		if here = data.LoadShare(rd).Owns(dir); here {
 			above = data.Ancestors(rd, dir, ancestorsPage)
 		}
 		return nil

@@ -47,7 +47,7 @@ func addFiles(out *dcpb.DataCheckReply, share data.Share, extents iter.Seq2[file
 	var last file.Ino
 	var bytes int64
 	for ino, n := range extents {
-		if !share.Has(ino.Slot()) { // its slot is being moved, and the other group reports it
+		if !share.Owns(ino) { // its slot is being moved, and the other group reports it
 			continue
 		}
 		if ino != last {

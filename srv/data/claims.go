@@ -26,7 +26,7 @@ func (s *Service) Claim(ctx context.Context, q *dcpb.DataClaimRequest) (*dcpb.Da
 	conn := s.leases(r.Group()).Conn(q.Header.GetHold().GetConnection())
 	served := func() error {
 		share, err := shareOf(r)
-		if err == nil && !share.Serves(ino.Slot()) {
+		if err == nil && !share.Serves(share.SlotOf(ino)) {
 			return data.NotFree(ino)
 		}
 		if err != nil || conn == nil {

@@ -131,7 +131,7 @@ func shrink(ctx context.Context, r replica.Replica, who *command.DataCaller, now
 		many := false
 		err := r.View(ctx, func(rd storage.Reader) error {
 			ino := file.Ino(set.Ino)
-			if many = data.LoadShare(rd).Has(ino.Slot()) && data.ManyBeyond(rd, ino, set.GetSize()); many {
+			if many = data.LoadShare(rd).Owns(ino) && data.ManyBeyond(rd, ino, set.GetSize()); many {
 				in, err := data.Inode(rd, ino)
 				many = err != nil || set.GetSize() <= in.Size // a file that grows keeps what fallocate has reserved
 			}

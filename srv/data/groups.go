@@ -137,6 +137,7 @@ func shareOf(r replica.Replica) (share data.Share, err error) {
 func tellShare(rd storage.Reader, slots bool, out *dcpb.DataSpaceReply) {
 	share := data.LoadShare(rd)
 	out.Groups, out.Dirs, out.Loans, out.Released = share.GetGroups(), share.GetDirs(), uint32(len(share.GetLoans())), share.GetReleased()
+	out.Splits = share.GetSplits()
 	for _, p := range share.GetPlaces() {
 		out.Places = append(out.Places, &dcpb.DataSlot{Slot: p.Slot, Group: p.Group, Epoch: p.Epoch})
 	}

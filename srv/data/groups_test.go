@@ -248,7 +248,7 @@ func newLeaders(c *datatest.Cluster) {
 	}
 }
 
-// weather loses calls and answers, delivers calls late, changes leaders and moves slots.
+// weather loses calls and answers, delivers calls late, changes leaders, and splits and moves slots.
 type weather struct {
 	on   atomic.Bool
 	wg   sync.WaitGroup
@@ -295,7 +295,7 @@ func (w *weather) start(x tree) (stop func()) {
 				if len(all) == 0 {
 					continue
 				}
-				if slots := all[rand.N(groups)].GetSlots(); len(slots) > 0 && x.d.Move(x.ctx(), int(slots[rand.N(len(slots))].Slot), rand.N(groups)) == nil {
+				if slots := all[rand.N(groups)].GetSlots(); len(slots) > 0 && x.moveSomeOf(int(slots[rand.N(len(slots))].Slot)) == nil {
 					w.done.Add(1)
 				}
 			}
@@ -305,6 +305,16 @@ func (w *weather) start(x tree) (stop func()) {
 		w.on.Store(false)
 		w.wg.Wait()
 	}
+}
+
+// moveSomeOf moves a slot, or a few of its files, to any group.
+func (x tree) moveSomeOf(slot int) (err error) {
+	if rand.N(2) == 0 {
+		if slot, err = x.d.Split(x.ctx(), slot, 1+rand.Int64N(3), nil); err != nil {
+			return err
+		}
+	}
+	return x.d.Move(x.ctx(), slot, rand.N(groups))
 }
 
 func rounds(n int) int {

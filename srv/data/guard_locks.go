@@ -134,7 +134,7 @@ func (s *Service) refusedFiles(
 		defer cancel()
 		group := &silent[0]
 		if s.cfg.Groups != nil {
-			group = &silent[s.cfg.Groups.GroupOf(file.Ino(ino).Slot())]
+			group = &silent[s.groupOf(file.Ino(ino))]
 		}
 		denied := false
 		if !group.Load() {

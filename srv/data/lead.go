@@ -93,7 +93,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t.care = s.newReplication(r)
 	t.load.busy = s.cfg.Planner.busy()
 	if t.load.began = time.Now(); s.cfg.Planner.Fleet != nil {
-		t.planner = newPlanner(s.cfg.Planner, r, t, s.cfg.Log)
+		t.planner = s.newPlanner(r, t)
 	}
 	defer s.leaders.Begin(r.Group(), t)()
 	s.leases(r.Group()).Lead()

@@ -10,10 +10,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
-	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
-	"missingos/srv/replica"
-	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/data"
 )
@@ -21,8 +18,6 @@ import (
 const (
 	// loadWindow is over how long calls are counted.
 	loadWindow = 15 * time.Second
-	// countPage is how many inodes are counted in one state.
-	countPage = 8192
 	// callsPerSpread is for how many calls of a hot slot one new directory leaves it: that takes three commands for one, and must not become the load.
 	callsPerSpread = 32
 )
@@ -45,8 +40,8 @@ type heat struct {
 	spent   int       // in this one
 }
 
-// served counts a call about ino. What leaders do for each other or by themselves has no header, and does not count.
-func (s *Service) served(h *dcpb.Header, ino file.Ino) {
+// served counts a call about a slot. What leaders do for each other or by themselves has no header, and does not count.
+func (s *Service) served(h *dcpb.Header, slot uint16) {
 	t := s.leaders.Of(dc.GroupID(h.GetGroup()))
 	if t == nil {
 		return
@@ -57,12 +52,12 @@ func (s *Service) served(h *dcpb.Header, ino file.Ino) {
 	if l.rollLocked(); l.now == nil {
 		l.now = map[uint16]int{}
 	}
-	l.now[ino.Slot()]++
+	l.now[slot]++
 }
 
 // subject gives the inode by which a caller has sent a change to this group.
 func subject(c *command.DataCommand, share data.Share) file.Ino {
-	if r := c.GetRename(); r != nil && !share.Has(file.Ino(r.Parent).Slot()) {
+	if r := c.GetRename(); r != nil && !share.Owns(file.Ino(r.Parent)) {
 		return file.Ino(r.NewParent)
 	}
 	return file.Ino(cmp.Or(
@@ -143,7 +138,7 @@ func (s *Service) tellLoad(h *dcpb.Header, out *dcpb.DataSpaceReply) {
 	}
 }
 
-// Weigh tells the planner of slots' load, from memory; or of their inodes, for which it reads them all.
+// Weigh tells the planner of slots' load, from memory; or of their inodes, for which it reads them.
 func (s *Service) Weigh(ctx context.Context, q *dcpb.DataWeighRequest) (*dcpb.DataWeighReply, error) {
 	const op = "weigh slots"
 	r, err := s.admitDaemon(op, q.Header)
@@ -151,7 +146,7 @@ func (s *Service) Weigh(ctx context.Context, q *dcpb.DataWeighRequest) (*dcpb.Da
 		return nil, err
 	}
 	if q.Inodes {
-		return countInodes(ctx, r)
+		return s.weighSlots(ctx, r)
 	}
 	t := s.leaders.Of(r.Group())
 	if t == nil {
@@ -161,32 +156,6 @@ func (s *Service) Weigh(ctx context.Context, q *dcpb.DataWeighRequest) (*dcpb.Da
 	out := &dcpb.DataWeighReply{Measured: measured}
 	for _, slot := range slices.Sorted(maps.Keys(rates)) {
 		out.Slots = append(out.Slots, &dcpb.DataSlotUse{Slot: uint32(slot), Load: rates[slot]})
-	}
-	return out, nil
-}
-
-// countInodes counts those of the slots that could move. After each page it pauses for as long as that took.
-func countInodes(ctx context.Context, r replica.Replica) (*dcpb.DataWeighReply, error) {
-	var slots []data.SlotUse
-	if err := r.Local(func(rd storage.Reader) error { slots = data.SlotUses(rd, 0); return nil }); err != nil {
-		return nil, err
-	}
-	out := &dcpb.DataWeighReply{Measured: true}
-	for _, u := range slots {
-		if u.Slot == file.Root.Slot() {
-			continue
-		}
-		use := &dcpb.DataSlotUse{Slot: uint32(u.Slot)}
-		for from, n := file.Ino(u.Slot)<<file.SeqBits, countPage; n == countPage; use.Inodes += int64(n) {
-			began := time.Now()
-			if err := r.Local(func(rd storage.Reader) error { n, from = data.CountInodes(rd, from, countPage); return nil }); err != nil {
-				return nil, err
-			}
-			if !retry.Sleep(ctx, time.Since(began)) {
-				return nil, dc.Wrap(ctx.Err(), "weigh slots", "")
-			}
-		}
-		out.Slots = append(out.Slots, use)
 	}
 	return out, nil
 }

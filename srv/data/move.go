@@ -19,7 +19,8 @@ import (
 )
 
 const (
-	maxUnsent    = 1 << 20 // rows written during a copy; with more the move is called off
+	maxUnsent    = 1 << 20 // rows that wait to be sent again; with more the move is called off
+	manyUnsent   = 512     // with more they are sent before the copy goes on
 	fewUnsent    = 256     // with so few left the slot is frozen
 	catchUps     = 16      // or after so many rounds
 	frozenAtMost = 6 * time.Second
@@ -81,9 +82,9 @@ func (s *Service) move(ctx context.Context, r replica.Replica, t *term, m move) 
 	if err := r.View(ctx, func(rd storage.Reader) error { share = data.LoadShare(rd); return nil }); err != nil {
 		return err
 	}
-	if share.GetNumber() == m.to && m.slot < file.Slots {
+	if share.GetNumber() == m.to && share.Knows(m.slot) {
 		if !share.Has(uint16(m.slot)) { // the caller has not heard that the slot has left
-			return data.NotFree(file.Ino(m.slot) << file.SeqBits)
+			return data.NotFree(file.FirstIno(uint16(m.slot)))
 		}
 		return nil
 	}
@@ -95,6 +96,11 @@ func (s *Service) move(ctx context.Context, r replica.Replica, t *term, m move) 
 		return err
 	}
 	v.leave.Epoch = res.Epoch
+	// The slot may have been split until BEGIN.
+	err = r.View(ctx, func(rd storage.Reader) error { v.splits = data.LoadShare(rd).Splits; return nil })
+	if err != nil {
+		return err
+	}
 	if err := s.recallAll(ctx, r); err != nil { // nothing of the slot is delegated from now on
 		return err
 	}
@@ -150,6 +156,7 @@ type mover struct {
 	off    <-chan struct{}
 	from   uint32
 	leave  *command.DataLeave
+	splits file.Splits
 	rows   int
 }
 
@@ -182,6 +189,11 @@ func (v *mover) copy(ctx context.Context) error {
 			break
 		}
 		after = keys[len(keys)-1]
+		if v.unsent.count() > manyUnsent { // or a long copy would gather more than maxUnsent
+			if _, err := v.catchUp(ctx); err != nil {
+				return err
+			}
+		}
 	}
 	for range catchUps {
 		if n, err := v.catchUp(ctx); err != nil || n <= fewUnsent {
@@ -207,6 +219,9 @@ func (v *mover) send(ctx context.Context, keys []string) error {
 		if err := v.r.Local(func(rd storage.Reader) error { parcel, n = data.Parcel(rd, keys); return nil }); err != nil {
 			return err
 		}
+		if v.rows == 0 {
+			parcel.Splits = v.splits
+		}
 		v.rows += n
 		if _, err := v.arrive(ctx, parcel); err != nil {
 			return err
@@ -225,7 +240,8 @@ func (v *mover) handOver(ctx context.Context) error {
 	if _, err := v.step(ctx, command.DataLeave_STEP_FREEZE); err != nil {
 		return err
 	}
-	if err := v.s.leases(v.r.Group()).Revoke(ctx, func(ino file.Ino) bool { return ino.Slot() == slot }); err != nil {
+	leaves := func(ino file.Ino) bool { return v.splits.SlotOf(ino) == slot }
+	if err := v.s.leases(v.r.Group()).Revoke(ctx, leaves); err != nil {
 		return err
 	}
 	for wait := (backoff{}); ; {
@@ -305,6 +321,12 @@ func (u *unsent) hear(events []any) {
 			}
 		}
 	}
+}
+
+func (u *unsent) count() int {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return len(u.keys)
 }
 
 func (u *unsent) take() ([]string, error) {

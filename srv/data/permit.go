@@ -128,7 +128,7 @@ type accessCheck struct {
 
 func (c *accessCheck) load(rd storage.Reader) (err error) {
 	a := c.access
-	if !data.LoadShare(rd).Has(a.Ino.Slot()) {
+	if !data.LoadShare(rd).Owns(a.Ino) {
 		return data.NotFree(a.Ino)
 	}
 	if c.inode, err = data.Inode(rd, a.Ino); err != nil {

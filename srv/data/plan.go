@@ -26,6 +26,7 @@ type survey struct {
 	glances []glance // planLooks of them, of the same groups
 	busy    float64  // see PlannerConfig
 	large   int64
+	full    int64    // 0 while the format has no splits: sizes are then only evened out
 	resting []uint16 // slots that stay where they are
 	warm    []uint16 // slots that were in use not long ago, and do not move for size
 }
@@ -45,6 +46,9 @@ const mostShed, leastLoad, leastSize = 0.7, 0.1, 0.01
 
 // quiet is the part of busy that the least slot has which moves for load.
 const quiet = leastLoad / uneven
+
+// A split takes one splitPart-th of what fills a group. A slot with more than one movedPart-th does not move for size.
+const splitPart, movedPart = 8, 4
 
 // nodes is how many there have been throughout.
 func (v *survey) nodes() int {
@@ -135,16 +139,20 @@ func (v *survey) shedLoad() (shift, bool) {
 }
 
 // heavy finds the smallest group that is not busy, and those that have too many more inodes, the largest first. With no more nodes than a group has replicas, each
-// has all groups, and a move makes room nowhere.
+// has all groups, and a move makes room nowhere: then only a group that is more than full counts.
 func (v *survey) heavy(inodes []int64) (from []int, to int) {
 	groups := v.ranked(func(g int) float64 { return float64(inodes[g]) })
 	i := slices.IndexFunc(groups, func(g int) bool { return v.peak(g) < v.busy })
-	if i < 0 || v.nodes() <= file.Replicas {
+	if largest := groups[len(groups)-1]; v.full > 0 && inodes[largest] > 2*v.full {
+		i = 0 // even a busy one, or a cluster that is always busy would never relieve it
+	}
+	if i < 0 {
 		return nil, 0
 	}
 	to = groups[i]
 	for _, g := range slices.Backward(groups) {
-		if gap := inodes[g] - inodes[to]; gap >= v.large && gap >= inodes[g]/uneven {
+		worthwhile := v.nodes() > file.Replicas || v.full > 0 && inodes[g] > v.full
+		if gap := inodes[g] - inodes[to]; worthwhile && gap >= v.large && gap >= inodes[g]/uneven {
 			from = append(from, g)
 		}
 	}
@@ -155,10 +163,51 @@ func (v *survey) heavy(inodes []int64) (from []int, to int) {
 func (v *survey) shedSize(from, to int, gap int64, inodes map[uint16]int64) (shift, bool) {
 	slots := map[uint16]float64{}
 	for slot, n := range inodes {
+		if v.full > 0 && n > v.full/movedPart {
+			continue
+		}
 		if _, load := v.slotSpan(from, slot); load < v.busy*quiet && !slices.Contains(v.warm, slot) {
 			slots[slot] = float64(n)
 		}
 	}
-	slot, ok := v.fittest(slots, float64(gap), leastSize)
+	least := leastSize
+	if v.full > 0 && gap > v.full { // or no slot that may move would count beside a very large gap
+		least *= float64(v.full) / float64(gap)
+	}
+	slot, ok := v.fittest(slots, float64(gap), least)
 	return shift{slot, from, to, "size"}, ok
+}
+
+// weight is [file.Weight], or only the inodes while a leader of 0.13 may not tell the bytes of its slots.
+func (v *survey) weight(inodes, sizeBytes int64) int64 {
+	if v.full == 0 {
+		return inodes
+	}
+	return file.Weight(inodes, sizeBytes)
+}
+
+// needsGroup tells whether the groups are more than full on average.
+func (v *survey) needsGroup(weights []int64) bool {
+	sum := int64(0)
+	for _, w := range weights {
+		sum += w
+	}
+	return v.full > 0 && len(weights) < file.MaxGroups && sum > v.full*int64(len(weights))
+}
+
+// toSplit finds the largest slot, if a split of it would narrow the gap between two groups. It may be in use if it
+// is too large to move, since its oldest files probably are not.
+func (v *survey) toSplit(gap int64, weights map[uint16]int64) (largest uint16, ok bool) {
+	part := v.full / splitPart
+	if part == 0 || gap < 2*part {
+		return 0, false
+	}
+	most := part
+	for _, slot := range slices.Sorted(maps.Keys(weights)) {
+		stays := slices.Contains(v.resting, slot) || slices.Contains(v.warm, slot) && weights[slot] <= v.full/movedPart
+		if weights[slot] > most && !stays {
+			largest, most, ok = slot, weights[slot], true
+		}
+	}
+	return largest, ok
 }

@@ -45,7 +45,11 @@ type PlannerConfig struct {
 	Busy float64
 	// Large is how many inodes more than another make it do so. Default file.LargeGroup.
 	Large int64
+	// Full is the file.Weight for which a group is added. Default file.GroupWeight.
+	Full int64
 }
+
+func (c PlannerConfig) full() int64 { return cmp.Or(c.Full, file.GroupWeight) }
 
 func (c PlannerConfig) busy() float64 { return cmp.Or(c.Busy, file.BusyGroup) }
 
@@ -61,8 +65,10 @@ const (
 	rest          = 30 * time.Minute // of a slot that was moved or tried, of one that was hot, and after groups could not be made
 	warmFor       = 26 * time.Hour   // after a slot was in use: until a daily job has run again
 	spreadTimeout = 2 * time.Minute
-	countTimeout  = 10 * time.Minute // of one group's inodes
-	moveTimeout   = time.Hour
+	countTimeout  = 10 * time.Minute // for each inodesPerTimeout of a group
+	moveTimeout   = 24 * time.Hour   // each step has its own, too
+
+	inodesPerTimeout = 4_000_000
 )
 
 // A planner is one term's. Only run's goroutine uses what is not under mu.
@@ -71,10 +77,12 @@ type planner struct {
 	log     *slog.Logger
 	r       replica.Replica
 	applied func() uint64 // grows when the state may have changed
+	splits  func() bool   // tells whether the format has splits
 
 	read     uint64 // applied when off and share were read: a read would keep an idle shard open
 	off      bool
 	share    data.Share
+	weight   int64 // of data/0
 	glances  []glance
 	moved    map[uint16]time.Time
 	warm     map[uint16]time.Time // when slots were last in use
@@ -89,9 +97,14 @@ type planner struct {
 
 const gathering = "watches load and nodes"
 
-func newPlanner(cfg PlannerConfig, r replica.Replica, t *term, log *slog.Logger) *planner {
-	cfg.Busy, cfg.Large = cfg.busy(), cmp.Or(cfg.Large, file.LargeGroup)
-	return &planner{cfg: cfg, log: log, r: r, applied: t.applied.Load, moved: map[uint16]time.Time{}, warm: map[uint16]time.Time{}, used: true, doing: gathering}
+func (s *Service) newPlanner(r replica.Replica, t *term) *planner {
+	cfg := s.cfg.Planner
+	cfg.Busy, cfg.Large, cfg.Full = cfg.busy(), cmp.Or(cfg.Large, file.LargeGroup), cfg.full()
+	return &planner{
+		cfg: cfg, log: s.cfg.Log, r: r, applied: t.applied.Load, used: true, doing: gathering,
+		moved: map[uint16]time.Time{}, warm: map[uint16]time.Time{},
+		splits: func() bool { return s.cfg.Formats.Check(dc.Format014) == nil },
+	}
 }
 
 // run plans until ctx ends, which calls off a move that is not decided.
@@ -118,16 +131,26 @@ func (p *planner) step(ctx context.Context) error {
 	}
 	p.say("nothing to do")
 	v := &survey{glances: p.glances, busy: p.cfg.Busy, large: p.cfg.Large, resting: within(p.moved, rest), warm: within(p.warm, warmFor)}
+	if p.splits() {
+		v.full = p.cfg.Full
+	}
 	for _, slot := range v.inUse() {
 		p.warm[slot] = time.Now()
 	}
-	if want := v.groupsWanted(); want > p.groups() && p.share.GetDirs() != file.SpreadNone && time.Since(p.thwarted) >= rest {
+	if want := v.groupsWanted(); want > p.groups() && p.mayAddGroups() {
 		return p.spread(ctx, want)
 	}
-	if p.groups() == 1 {
-		return nil
+	if p.groups() > 1 {
+		return p.even(ctx, v)
 	}
-	return p.even(ctx, v)
+	if v.needsGroup([]int64{p.weight}) && p.mayAddGroups() {
+		return p.spread(ctx, 2)
+	}
+	return nil
+}
+
+func (p *planner) mayAddGroups() bool {
+	return p.share.GetDirs() != file.SpreadNone && time.Since(p.thwarted) >= rest
 }
 
 // within forgets the slots whose time is longer ago than d, and lists the others.
@@ -161,7 +184,12 @@ var errPlannerOff = errors.New("it was off a moment ago")
 // look adds a glance, or tells why nothing can be planned now.
 func (p *planner) look(ctx context.Context) error {
 	if at := p.applied(); at != p.read {
-		if err := p.r.Local(func(rd storage.Reader) error { p.off, p.share = data.PlannerOff(rd), data.LoadShare(rd); return nil }); err != nil {
+		err := p.r.Local(func(rd storage.Reader) error {
+			inodes, sizeBytes := data.Usage(rd)
+			p.off, p.share, p.weight = data.PlannerOff(rd), data.LoadShare(rd), file.Weight(inodes, sizeBytes)
+			return nil
+		})
+		if err != nil {
 			return err
 		}
 		p.read = at
@@ -275,38 +303,6 @@ func (p *planner) change(ctx context.Context, what string, limit time.Duration, 
 	defer p.mu.Unlock()
 	p.doing, p.last = gathering, fmt.Sprintf("%s: %s: %s", time.Now().UTC().Format(time.RFC3339), what, outcome)
 	return nil
-}
-
-// evenSizes moves a slot of the largest group that has one to spare.
-func (p *planner) evenSizes(ctx context.Context, v *survey, all []*dcpb.DataSpaceReply) error {
-	inodes := make([]int64, len(all))
-	for i, g := range all {
-		inodes[i] = g.Inodes
-	}
-	p.used, p.sized = false, time.Now()
-	heavy, to := v.heavy(inodes)
-	for _, from := range heavy {
-		slots, err := p.count(ctx, from)
-		if err != nil {
-			p.used = true
-			return err
-		}
-		if m, ok := v.shedSize(from, to, inodes[from]-inodes[to], slots); ok {
-			return p.move(ctx, m)
-		}
-	}
-	return nil
-}
-
-func (p *planner) count(ctx context.Context, group int) (map[uint16]int64, error) {
-	ctx, cancel := context.WithTimeout(ctx, countTimeout)
-	defer cancel()
-	out, err := p.cfg.Fleet.Weigh(ctx, group, true)
-	inodes := map[uint16]int64{}
-	for _, u := range out.GetSlots() {
-		inodes[uint16(u.Slot)] = u.Inodes
-	}
-	return inodes, err
 }
 
 func (p *planner) say(doing string) {

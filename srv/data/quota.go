@@ -14,7 +14,7 @@ import (
 func (s *Service) Quota(ctx context.Context, q *dcpb.DataStatRequest) (out *dcpb.DataQuotaReply, err error) {
 	_, err = s.view(ctx, "quota", q.Header, func(rd storage.Reader, _ *command.DataCaller, _ *look) error {
 		dir, share := file.Ino(q.Ino), data.LoadShare(rd)
-		out = &dcpb.DataQuotaReply{HasDir: share.Has(dir.Slot()), Groups: share.GetGroups()}
+		out = &dcpb.DataQuotaReply{HasDir: share.Owns(dir), Groups: share.GetGroups()}
 		if in, err := data.Inode(rd, dir); err == nil {
 			out.LimitBytes, out.LimitFiles = in.Settings.GetQuotaBytes(), in.Settings.GetQuotaFiles()
 		}

@@ -45,7 +45,7 @@ func (s *Service) Locate(ctx context.Context, q *dcpb.DataLocateRequest) (*dcpb.
 	var single []file.BlockID
 	_, err := s.view(ctx, "locate", q.Header, func(rd storage.Reader, _ *command.DataCaller, _ *look) error {
 		share := data.LoadShare(rd)
-		if ino := file.Ino(q.Ino); ino != 0 && !share.Has(ino.Slot()) { // a loan or a freeze changes no block's places
+		if ino := file.Ino(q.Ino); ino != 0 && !share.Owns(ino) { // a loan or a freeze changes no block's places
 			return data.NotFree(ino)
 		}
 		out.Released = share.GetReleased()

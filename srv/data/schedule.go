@@ -111,7 +111,7 @@ func (s *Service) takeTurns(ctx context.Context, r replica.Replica, was map[sche
 // scheduleOf reads a directory's schedule in a view. It is zero if there is none.
 func scheduleOf(view func(func(storage.Reader) error) error, dir file.Ino) (plan schedule, err error) {
 	err = view(func(rd storage.Reader) error {
-		if in, _ := data.Inode(rd, dir); in.GetNlink() > 0 && data.LoadShare(rd).Has(dir.Slot()) {
+		if in, _ := data.Inode(rd, dir); in.GetNlink() > 0 && data.LoadShare(rd).Owns(dir) {
 			settings := data.SettingsOf(in)
 			plan = schedule{dir, settings.SnapshotEvery, int(settings.SnapshotKeep)}
 		}

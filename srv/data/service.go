@@ -220,14 +220,15 @@ func (s *Service) viewOf(ctx context.Context, op string, h *dcpb.Header, n uint6
 	for wait := (backoff{}); ; {
 		lent := false
 		grant, err := s.view(ctx, op, h, func(rd storage.Reader, who *command.DataCaller, l *look) error {
-			if share := data.LoadShare(rd); !share.Free(ino) {
+			share := data.LoadShare(rd)
+			if !share.Free(ino) {
 				lent = share.Lent(ino)
 				return data.NotFree(ino)
 			}
 			if l.meets(rd, ino) {
 				return nil
 			}
-			s.served(h, ino)
+			s.served(h, share.SlotOf(ino))
 			l.about(n)
 			return fn(rd, who, l)
 		})

@@ -201,7 +201,7 @@ func (c *collector) place(ctx context.Context, k data.Kept, list *command.DataSn
 		share, parents = data.LoadShare(rd), data.ParentsAt(rd, k.Ino, list.All)
 		return nil
 	})
-	if err != nil || !share.Has(k.Ino.Slot()) {
+	if err != nil || !share.Owns(k.Ino) {
 		return nil, err
 	}
 	if !share.Free(k.Ino) {

@@ -130,16 +130,16 @@ func (all oldestEntries) sorted() []*command.DataExpire {
 	return all[:min(len(all), trashPage)]
 }
 
-// expire deletes entries. After a failure it leaves out those in the same slot, whose group may have no leader.
+// expire deletes entries. After a failure it leaves out those in the same group, which may have no leader.
 func (k *trashKeeper) expire(ctx context.Context, entries []*command.DataExpire) error {
 	if len(entries) == 0 {
 		return nil
 	}
-	var failed [file.Slots]atomic.Bool
+	var failed [file.MaxGroups]atomic.Bool
 	var all errgroup.Group
 	all.SetLimit(expiresAtOnce)
 	for _, e := range entries {
-		failed := &failed[file.Ino(e.Ino).Slot()]
+		failed := &failed[k.s.groupOf(file.Ino(e.Ino))]
 		if failed.Load() {
 			continue
 		}

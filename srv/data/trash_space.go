@@ -227,7 +227,7 @@ func (k *trashKeeper) reclaimable(
 	if !ok || !errors.Is(err, dc.WrongEpoch) {
 		return page, err
 	}
-	silent := &p.silent[k.s.cfg.Groups.GroupOf(file.Ino(stops[len(stops)-1].Ino).Slot())]
+	silent := &p.silent[k.s.groupOf(file.Ino(stops[len(stops)-1].Ino))]
 	if *silent {
 		return nil, err
 	}

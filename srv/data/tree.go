@@ -41,7 +41,7 @@ func (s *Service) pruneStep(ctx context.Context, r replica.Replica, t *term, q *
 		}
 	}
 	op := &command.DataCommand_Unlink{Unlink: &command.DataUnlink{Parent: name.Dir, Name: name.Name, Dir: isDir, Ino: name.Ino, Within: within}}
-	_, err = s.ask(ctx, s.cfg.Groups.GroupOf(file.Ino(name.Dir).Slot()), &command.DataCommand{Caller: who, Now: time.Now().UnixNano(), Op: op})
+	_, err = s.ask(ctx, s.groupOf(file.Ino(name.Dir)), &command.DataCommand{Caller: who, Now: time.Now().UnixNano(), Op: op})
 	switch dc.KindOf(err) {
 	case dc.NotEmpty, dc.Denied, dc.NotOwner, dc.IsDir, dc.NotDir, dc.Corrupt:
 		q.Refused = name
@@ -56,7 +56,7 @@ func (s *Service) pruneStep(ctx context.Context, r replica.Replica, t *term, q *
 func (s *Service) pruneAt(ctx context.Context, r replica.Replica, q *command.DataPrune) (*command.DataResult, error) {
 	c := &command.DataCommand{Version: data.TreeVersion, Now: time.Now().UnixNano(), Op: &command.DataCommand_Prune{Prune: q}}
 	if q.Part != nil {
-		return s.ask(ctx, s.cfg.Groups.GroupOf(file.Ino(q.Top).Slot()), c)
+		return s.ask(ctx, s.groupOf(file.Ino(q.Top)), c)
 	}
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()

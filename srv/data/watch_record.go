@@ -32,7 +32,7 @@ func (s *Service) Lineage(ctx context.Context, q *dcpb.DataStatRequest) (*dcpb.D
 	}
 	out, dir := &dcpb.DataAncestorsReply{}, file.Ino(q.Ino)
 	return out, r.View(ctx, func(rd storage.Reader) error {
-		if !data.LoadShare(rd).Has(dir.Slot()) {
+		if !data.LoadShare(rd).Owns(dir) {
 			return data.NotFree(dir)
 		}
 		for _, in := range data.Lineage(rd, dir) {

@@ -2348,7 +2348,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x04part\x18\x01 \x01(\tR\x04part\x12\x18\n" +
 	"\achecked\x18\x02 \x01(\x04R\achecked\x12\x12\n" +
 	"\x04done\x18\x03 \x01(\bR\x04done\x12.\n" +
-	"\bfindings\x18\x04 \x03(\v2\x12.dc.v1.DataFindingR\bfindings2\xa8\a\n" +
+	"\bfindings\x18\x04 \x03(\v2\x12.dc.v1.DataFindingR\bfindings2\xe7\a\n" +
 	"\x05Admin\x12<\n" +
 	"\x06Status\x12\x19.dc.v1.AdminStatusRequest\x1a\x17.dc.v1.AdminStatusReply\x129\n" +
 	"\x05Token\x12\x18.dc.v1.AdminTokenRequest\x1a\x16.dc.v1.AdminTokenReply\x12<\n" +
@@ -2364,7 +2364,8 @@ const file_admin_proto_rawDesc = "" +
 	"\tDataCheck\x12\x1c.dc.v1.AdminDataCheckRequest\x1a\x1a.dc.v1.AdminDataCheckReply0\x01\x12H\n" +
 	"\n" +
 	"DataGroups\x12\x1d.dc.v1.AdminDataGroupsRequest\x1a\x1b.dc.v1.AdminDataGroupsReply\x128\n" +
-	"\bDataMove\x12\x16.dc.v1.DataMoveRequest\x1a\x14.dc.v1.DataMoveReply\x12A\n" +
+	"\bDataMove\x12\x16.dc.v1.DataMoveRequest\x1a\x14.dc.v1.DataMoveReply\x12=\n" +
+	"\tDataSplit\x12\x17.dc.v1.DataSplitRequest\x1a\x15.dc.v1.DataSplitReply0\x01\x12A\n" +
 	"\vDataPlanner\x12\x19.dc.v1.DataPlannerRequest\x1a\x17.dc.v1.DataPlannerReplyB\x14Z\x12missingos/srv/dcpbb\x06proto3"
 
 var (
@@ -2419,10 +2420,12 @@ var file_admin_proto_goTypes = []any{
 	(*DataSpaceReply)(nil),           // 35: dc.v1.DataSpaceReply
 	(*DataFinding)(nil),              // 36: dc.v1.DataFinding
 	(*DataMoveRequest)(nil),          // 37: dc.v1.DataMoveRequest
-	(*DataPlannerRequest)(nil),       // 38: dc.v1.DataPlannerRequest
-	(*DataCareReply)(nil),            // 39: dc.v1.DataCareReply
-	(*DataMoveReply)(nil),            // 40: dc.v1.DataMoveReply
-	(*DataPlannerReply)(nil),         // 41: dc.v1.DataPlannerReply
+	(*DataSplitRequest)(nil),         // 38: dc.v1.DataSplitRequest
+	(*DataPlannerRequest)(nil),       // 39: dc.v1.DataPlannerRequest
+	(*DataCareReply)(nil),            // 40: dc.v1.DataCareReply
+	(*DataMoveReply)(nil),            // 41: dc.v1.DataMoveReply
+	(*DataSplitReply)(nil),           // 42: dc.v1.DataSplitReply
+	(*DataPlannerReply)(nil),         // 43: dc.v1.DataPlannerReply
 }
 var file_admin_proto_depIdxs = []int32{
 	33, // 0: dc.v1.AdminStatusRequest.header:type_name -> dc.v1.Header
@@ -2463,23 +2466,25 @@ var file_admin_proto_depIdxs = []int32{
 	29, // 35: dc.v1.Admin.DataCheck:input_type -> dc.v1.AdminDataCheckRequest
 	27, // 36: dc.v1.Admin.DataGroups:input_type -> dc.v1.AdminDataGroupsRequest
 	37, // 37: dc.v1.Admin.DataMove:input_type -> dc.v1.DataMoveRequest
-	38, // 38: dc.v1.Admin.DataPlanner:input_type -> dc.v1.DataPlannerRequest
-	1,  // 39: dc.v1.Admin.Status:output_type -> dc.v1.AdminStatusReply
-	14, // 40: dc.v1.Admin.Token:output_type -> dc.v1.AdminTokenReply
-	16, // 41: dc.v1.Admin.Tokens:output_type -> dc.v1.AdminTokensReply
-	19, // 42: dc.v1.Admin.RevokeToken:output_type -> dc.v1.AdminRevokeTokenReply
-	21, // 43: dc.v1.Admin.Drain:output_type -> dc.v1.AdminDrainReply
-	25, // 44: dc.v1.Admin.MoveGroup:output_type -> dc.v1.AdminMoveGroupReply
-	4,  // 45: dc.v1.Admin.Replicas:output_type -> dc.v1.ReplicasReply
-	11, // 46: dc.v1.Admin.CompareGroup:output_type -> dc.v1.AdminCompareGroupReply
-	23, // 47: dc.v1.Admin.Remove:output_type -> dc.v1.AdminRemoveReply
-	39, // 48: dc.v1.Admin.DataStatus:output_type -> dc.v1.DataCareReply
-	30, // 49: dc.v1.Admin.DataCheck:output_type -> dc.v1.AdminDataCheckReply
-	28, // 50: dc.v1.Admin.DataGroups:output_type -> dc.v1.AdminDataGroupsReply
-	40, // 51: dc.v1.Admin.DataMove:output_type -> dc.v1.DataMoveReply
-	41, // 52: dc.v1.Admin.DataPlanner:output_type -> dc.v1.DataPlannerReply
-	39, // [39:53] is the sub-list for method output_type
-	25, // [25:39] is the sub-list for method input_type
+	38, // 38: dc.v1.Admin.DataSplit:input_type -> dc.v1.DataSplitRequest
+	39, // 39: dc.v1.Admin.DataPlanner:input_type -> dc.v1.DataPlannerRequest
+	1,  // 40: dc.v1.Admin.Status:output_type -> dc.v1.AdminStatusReply
+	14, // 41: dc.v1.Admin.Token:output_type -> dc.v1.AdminTokenReply
+	16, // 42: dc.v1.Admin.Tokens:output_type -> dc.v1.AdminTokensReply
+	19, // 43: dc.v1.Admin.RevokeToken:output_type -> dc.v1.AdminRevokeTokenReply
+	21, // 44: dc.v1.Admin.Drain:output_type -> dc.v1.AdminDrainReply
+	25, // 45: dc.v1.Admin.MoveGroup:output_type -> dc.v1.AdminMoveGroupReply
+	4,  // 46: dc.v1.Admin.Replicas:output_type -> dc.v1.ReplicasReply
+	11, // 47: dc.v1.Admin.CompareGroup:output_type -> dc.v1.AdminCompareGroupReply
+	23, // 48: dc.v1.Admin.Remove:output_type -> dc.v1.AdminRemoveReply
+	40, // 49: dc.v1.Admin.DataStatus:output_type -> dc.v1.DataCareReply
+	30, // 50: dc.v1.Admin.DataCheck:output_type -> dc.v1.AdminDataCheckReply
+	28, // 51: dc.v1.Admin.DataGroups:output_type -> dc.v1.AdminDataGroupsReply
+	41, // 52: dc.v1.Admin.DataMove:output_type -> dc.v1.DataMoveReply
+	42, // 53: dc.v1.Admin.DataSplit:output_type -> dc.v1.DataSplitReply
+	43, // 54: dc.v1.Admin.DataPlanner:output_type -> dc.v1.DataPlannerReply
+	40, // [40:55] is the sub-list for method output_type
+	25, // [25:40] is the sub-list for method input_type
 	25, // [25:25] is the sub-list for extension type_name
 	25, // [25:25] is the sub-list for extension extendee
 	0,  // [0:25] is the sub-list for field type_name

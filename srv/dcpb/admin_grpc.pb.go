@@ -34,6 +34,7 @@ const (
 	Admin_DataCheck_FullMethodName    = "/dc.v1.Admin/DataCheck"
 	Admin_DataGroups_FullMethodName   = "/dc.v1.Admin/DataGroups"
 	Admin_DataMove_FullMethodName     = "/dc.v1.Admin/DataMove"
+	Admin_DataSplit_FullMethodName    = "/dc.v1.Admin/DataSplit"
 	Admin_DataPlanner_FullMethodName  = "/dc.v1.Admin/DataPlanner"
 )
 
@@ -66,6 +67,8 @@ type AdminClient interface {
 	DataGroups(ctx context.Context, in *AdminDataGroupsRequest, opts ...grpc.CallOption) (*AdminDataGroupsReply, error)
 	// DataMove moves a slot to another data group.
 	DataMove(ctx context.Context, in *DataMoveRequest, opts ...grpc.CallOption) (*DataMoveReply, error)
+	// DataSplit splits a slot. Each reply tells what the new slot has got so far.
+	DataSplit(ctx context.Context, in *DataSplitRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DataSplitReply], error)
 	// DataPlanner tells what is done by itself about data groups and slots, after turning that off or on if that is asked for.
 	DataPlanner(ctx context.Context, in *DataPlannerRequest, opts ...grpc.CallOption) (*DataPlannerReply, error)
 }
@@ -217,6 +220,25 @@ func (c *adminClient) DataMove(ctx context.Context, in *DataMoveRequest, opts ..
 	return out, nil
 }
 
+func (c *adminClient) DataSplit(ctx context.Context, in *DataSplitRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DataSplitReply], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Admin_ServiceDesc.Streams[1], Admin_DataSplit_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[DataSplitRequest, DataSplitReply]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Admin_DataSplitClient = grpc.ServerStreamingClient[DataSplitReply]
+
 func (c *adminClient) DataPlanner(ctx context.Context, in *DataPlannerRequest, opts ...grpc.CallOption) (*DataPlannerReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DataPlannerReply)
@@ -256,6 +278,8 @@ type AdminServer interface {
 	DataGroups(context.Context, *AdminDataGroupsRequest) (*AdminDataGroupsReply, error)
 	// DataMove moves a slot to another data group.
 	DataMove(context.Context, *DataMoveRequest) (*DataMoveReply, error)
+	// DataSplit splits a slot. Each reply tells what the new slot has got so far.
+	DataSplit(*DataSplitRequest, grpc.ServerStreamingServer[DataSplitReply]) error
 	// DataPlanner tells what is done by itself about data groups and slots, after turning that off or on if that is asked for.
 	DataPlanner(context.Context, *DataPlannerRequest) (*DataPlannerReply, error)
 	mustEmbedUnimplementedAdminServer()
@@ -306,6 +330,9 @@ func (UnimplementedAdminServer) DataGroups(context.Context, *AdminDataGroupsRequ
 }
 func (UnimplementedAdminServer) DataMove(context.Context, *DataMoveRequest) (*DataMoveReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method DataMove not implemented")
+}
+func (UnimplementedAdminServer) DataSplit(*DataSplitRequest, grpc.ServerStreamingServer[DataSplitReply]) error {
+	return status.Error(codes.Unimplemented, "method DataSplit not implemented")
 }
 func (UnimplementedAdminServer) DataPlanner(context.Context, *DataPlannerRequest) (*DataPlannerReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method DataPlanner not implemented")
@@ -558,6 +585,17 @@ func _Admin_DataMove_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_DataSplit_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(DataSplitRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(AdminServer).DataSplit(m, &grpc.GenericServerStream[DataSplitRequest, DataSplitReply]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Admin_DataSplitServer = grpc.ServerStreamingServer[DataSplitReply]
+
 func _Admin_DataPlanner_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DataPlannerRequest)
 	if err := dec(in); err != nil {
@@ -640,6 +678,11 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "DataCheck",
 			Handler:       _Admin_DataCheck_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "DataSplit",
+			Handler:       _Admin_DataSplit_Handler,
 			ServerStreams: true,
 		},
 	},

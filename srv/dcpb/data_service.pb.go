@@ -2038,6 +2038,7 @@ type DataSpaceReply struct {
 	Slots            []*DataSlotUse         `protobuf:"bytes,9,rep,name=slots,proto3" json:"slots,omitempty"`                                                 // if asked for
 	Load             float64                `protobuf:"fixed64,10,opt,name=load,proto3" json:"load,omitempty"`                                                // calls a second, lately
 	PlannerOff       bool                   `protobuf:"varint,11,opt,name=planner_off,json=plannerOff,proto3" json:"planner_off,omitempty"`                   // of data/0
+	Splits           []byte                 `protobuf:"bytes,12,opt,name=splits,proto3" json:"splits,omitempty"`                                              // file.Splits: those that it knows
 	EmptyingTrash    bool                   `protobuf:"varint,60,opt,name=emptying_trash,json=emptyingTrash,proto3" json:"emptying_trash,omitempty"`          // with want_room: it may help to wait
 	TrashUnused      bool                   `protobuf:"varint,61,opt,name=trash_unused,json=trashUnused,proto3" json:"trash_unused,omitempty"`                // it has no trash, and has not been told of one
 	ClusterTrashless bool                   `protobuf:"varint,62,opt,name=cluster_trashless,json=clusterTrashless,proto3" json:"cluster_trashless,omitempty"` // no group has ever had a trash
@@ -2152,6 +2153,13 @@ func (x *DataSpaceReply) GetPlannerOff() bool {
 	return false
 }
 
+func (x *DataSpaceReply) GetSplits() []byte {
+	if x != nil {
+		return x.Splits
+	}
+	return nil
+}
+
 func (x *DataSpaceReply) GetEmptyingTrash() bool {
 	if x != nil {
 		return x.EmptyingTrash
@@ -2237,8 +2245,9 @@ type DataSlotUse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Slot          uint32                 `protobuf:"varint,1,opt,name=slot,proto3" json:"slot,omitempty"`
 	Inodes        int64                  `protobuf:"varint,2,opt,name=inodes,proto3" json:"inodes,omitempty"`
-	More          bool                   `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`  // counting has stopped there
-	Load          float64                `protobuf:"fixed64,4,opt,name=load,proto3" json:"load,omitempty"` // calls a second, lately
+	More          bool                   `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`   // counting has stopped there
+	Load          float64                `protobuf:"fixed64,4,opt,name=load,proto3" json:"load,omitempty"`  // calls a second, lately
+	Bytes         int64                  `protobuf:"varint,5,opt,name=bytes,proto3" json:"bytes,omitempty"` // of the inodes that Weigh has counted
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2301,17 +2310,152 @@ func (x *DataSlotUse) GetLoad() float64 {
 	return 0
 }
 
+func (x *DataSlotUse) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+type DataSplitRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Slot          uint32                 `protobuf:"varint,2,opt,name=slot,proto3" json:"slot,omitempty"`
+	Into          uint32                 `protobuf:"varint,3,opt,name=into,proto3" json:"into,omitempty"`     // the slot that an earlier step has made; 0 makes one
+	Weight        int64                  `protobuf:"varint,4,opt,name=weight,proto3" json:"weight,omitempty"` // how many files it should get, as file.Weight counts them
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataSplitRequest) Reset() {
+	*x = DataSplitRequest{}
+	mi := &file_data_service_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataSplitRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataSplitRequest) ProtoMessage() {}
+
+func (x *DataSplitRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataSplitRequest.ProtoReflect.Descriptor instead.
+func (*DataSplitRequest) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *DataSplitRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *DataSplitRequest) GetSlot() uint32 {
+	if x != nil {
+		return x.Slot
+	}
+	return 0
+}
+
+func (x *DataSplitRequest) GetInto() uint32 {
+	if x != nil {
+		return x.Into
+	}
+	return 0
+}
+
+func (x *DataSplitRequest) GetWeight() int64 {
+	if x != nil {
+		return x.Weight
+	}
+	return 0
+}
+
+type DataSplitReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Slot          uint32                 `protobuf:"varint,1,opt,name=slot,proto3" json:"slot,omitempty"`     // the new one
+	Weight        int64                  `protobuf:"varint,2,opt,name=weight,proto3" json:"weight,omitempty"` // that it got
+	More          bool                   `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`     // another step could give it more
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataSplitReply) Reset() {
+	*x = DataSplitReply{}
+	mi := &file_data_service_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataSplitReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataSplitReply) ProtoMessage() {}
+
+func (x *DataSplitReply) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataSplitReply.ProtoReflect.Descriptor instead.
+func (*DataSplitReply) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *DataSplitReply) GetSlot() uint32 {
+	if x != nil {
+		return x.Slot
+	}
+	return 0
+}
+
+func (x *DataSplitReply) GetWeight() int64 {
+	if x != nil {
+		return x.Weight
+	}
+	return 0
+}
+
+func (x *DataSplitReply) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
 type DataWeighRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Inodes        bool                   `protobuf:"varint,2,opt,name=inodes,proto3" json:"inodes,omitempty"` // count those of all slots but 0, instead of telling the load
+	Inodes        bool                   `protobuf:"varint,2,opt,name=inodes,proto3" json:"inodes,omitempty"` // count those of each slot, up to a bound, instead of telling the load
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataWeighRequest) Reset() {
 	*x = DataWeighRequest{}
-	mi := &file_data_service_proto_msgTypes[29]
+	mi := &file_data_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2323,7 +2467,7 @@ func (x *DataWeighRequest) String() string {
 func (*DataWeighRequest) ProtoMessage() {}
 
 func (x *DataWeighRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[29]
+	mi := &file_data_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2336,7 +2480,7 @@ func (x *DataWeighRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataWeighRequest.ProtoReflect.Descriptor instead.
 func (*DataWeighRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{29}
+	return file_data_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DataWeighRequest) GetHeader() *Header {
@@ -2363,7 +2507,7 @@ type DataWeighReply struct {
 
 func (x *DataWeighReply) Reset() {
 	*x = DataWeighReply{}
-	mi := &file_data_service_proto_msgTypes[30]
+	mi := &file_data_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2375,7 +2519,7 @@ func (x *DataWeighReply) String() string {
 func (*DataWeighReply) ProtoMessage() {}
 
 func (x *DataWeighReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[30]
+	mi := &file_data_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2388,7 +2532,7 @@ func (x *DataWeighReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataWeighReply.ProtoReflect.Descriptor instead.
 func (*DataWeighReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{30}
+	return file_data_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DataWeighReply) GetMeasured() bool {
@@ -2416,7 +2560,7 @@ type DataPlannerRequest struct {
 
 func (x *DataPlannerRequest) Reset() {
 	*x = DataPlannerRequest{}
-	mi := &file_data_service_proto_msgTypes[31]
+	mi := &file_data_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2428,7 +2572,7 @@ func (x *DataPlannerRequest) String() string {
 func (*DataPlannerRequest) ProtoMessage() {}
 
 func (x *DataPlannerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[31]
+	mi := &file_data_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2441,7 +2585,7 @@ func (x *DataPlannerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlannerRequest.ProtoReflect.Descriptor instead.
 func (*DataPlannerRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{31}
+	return file_data_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DataPlannerRequest) GetHeader() *Header {
@@ -2477,7 +2621,7 @@ type DataPlannerReply struct {
 
 func (x *DataPlannerReply) Reset() {
 	*x = DataPlannerReply{}
-	mi := &file_data_service_proto_msgTypes[32]
+	mi := &file_data_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2489,7 +2633,7 @@ func (x *DataPlannerReply) String() string {
 func (*DataPlannerReply) ProtoMessage() {}
 
 func (x *DataPlannerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[32]
+	mi := &file_data_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2502,7 +2646,7 @@ func (x *DataPlannerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlannerReply.ProtoReflect.Descriptor instead.
 func (*DataPlannerReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{32}
+	return file_data_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DataPlannerReply) GetOff() bool {
@@ -2544,7 +2688,7 @@ type DataMoveRequest struct {
 
 func (x *DataMoveRequest) Reset() {
 	*x = DataMoveRequest{}
-	mi := &file_data_service_proto_msgTypes[33]
+	mi := &file_data_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2556,7 +2700,7 @@ func (x *DataMoveRequest) String() string {
 func (*DataMoveRequest) ProtoMessage() {}
 
 func (x *DataMoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[33]
+	mi := &file_data_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2569,7 +2713,7 @@ func (x *DataMoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMoveRequest.ProtoReflect.Descriptor instead.
 func (*DataMoveRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{33}
+	return file_data_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DataMoveRequest) GetHeader() *Header {
@@ -2601,7 +2745,7 @@ type DataMoveReply struct {
 
 func (x *DataMoveReply) Reset() {
 	*x = DataMoveReply{}
-	mi := &file_data_service_proto_msgTypes[34]
+	mi := &file_data_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2613,7 +2757,7 @@ func (x *DataMoveReply) String() string {
 func (*DataMoveReply) ProtoMessage() {}
 
 func (x *DataMoveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[34]
+	mi := &file_data_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2626,7 +2770,7 @@ func (x *DataMoveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMoveReply.ProtoReflect.Descriptor instead.
 func (*DataMoveReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{34}
+	return file_data_service_proto_rawDescGZIP(), []int{36}
 }
 
 type DataCommandRequest struct {
@@ -2639,7 +2783,7 @@ type DataCommandRequest struct {
 
 func (x *DataCommandRequest) Reset() {
 	*x = DataCommandRequest{}
-	mi := &file_data_service_proto_msgTypes[35]
+	mi := &file_data_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2651,7 +2795,7 @@ func (x *DataCommandRequest) String() string {
 func (*DataCommandRequest) ProtoMessage() {}
 
 func (x *DataCommandRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[35]
+	mi := &file_data_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2664,7 +2808,7 @@ func (x *DataCommandRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommandRequest.ProtoReflect.Descriptor instead.
 func (*DataCommandRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{35}
+	return file_data_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DataCommandRequest) GetHeader() *Header {
@@ -2690,7 +2834,7 @@ type DataCommandReply struct {
 
 func (x *DataCommandReply) Reset() {
 	*x = DataCommandReply{}
-	mi := &file_data_service_proto_msgTypes[36]
+	mi := &file_data_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2702,7 +2846,7 @@ func (x *DataCommandReply) String() string {
 func (*DataCommandReply) ProtoMessage() {}
 
 func (x *DataCommandReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[36]
+	mi := &file_data_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2715,7 +2859,7 @@ func (x *DataCommandReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommandReply.ProtoReflect.Descriptor instead.
 func (*DataCommandReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{36}
+	return file_data_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DataCommandReply) GetResult() []byte {
@@ -2738,7 +2882,7 @@ type DataSpreadRequest struct {
 
 func (x *DataSpreadRequest) Reset() {
 	*x = DataSpreadRequest{}
-	mi := &file_data_service_proto_msgTypes[37]
+	mi := &file_data_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2750,7 +2894,7 @@ func (x *DataSpreadRequest) String() string {
 func (*DataSpreadRequest) ProtoMessage() {}
 
 func (x *DataSpreadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[37]
+	mi := &file_data_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2763,7 +2907,7 @@ func (x *DataSpreadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpreadRequest.ProtoReflect.Descriptor instead.
 func (*DataSpreadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{37}
+	return file_data_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DataSpreadRequest) GetHeader() *Header {
@@ -2809,7 +2953,7 @@ type DataSpreadReply struct {
 
 func (x *DataSpreadReply) Reset() {
 	*x = DataSpreadReply{}
-	mi := &file_data_service_proto_msgTypes[38]
+	mi := &file_data_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2821,7 +2965,7 @@ func (x *DataSpreadReply) String() string {
 func (*DataSpreadReply) ProtoMessage() {}
 
 func (x *DataSpreadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[38]
+	mi := &file_data_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2834,7 +2978,7 @@ func (x *DataSpreadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpreadReply.ProtoReflect.Descriptor instead.
 func (*DataSpreadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{38}
+	return file_data_service_proto_rawDescGZIP(), []int{40}
 }
 
 type DataKnowsRequest struct {
@@ -2851,7 +2995,7 @@ type DataKnowsRequest struct {
 
 func (x *DataKnowsRequest) Reset() {
 	*x = DataKnowsRequest{}
-	mi := &file_data_service_proto_msgTypes[39]
+	mi := &file_data_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2863,7 +3007,7 @@ func (x *DataKnowsRequest) String() string {
 func (*DataKnowsRequest) ProtoMessage() {}
 
 func (x *DataKnowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[39]
+	mi := &file_data_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2876,7 +3020,7 @@ func (x *DataKnowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKnowsRequest.ProtoReflect.Descriptor instead.
 func (*DataKnowsRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{39}
+	return file_data_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DataKnowsRequest) GetHeader() *Header {
@@ -2930,7 +3074,7 @@ type DataKnowsReply struct {
 
 func (x *DataKnowsReply) Reset() {
 	*x = DataKnowsReply{}
-	mi := &file_data_service_proto_msgTypes[40]
+	mi := &file_data_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2942,7 +3086,7 @@ func (x *DataKnowsReply) String() string {
 func (*DataKnowsReply) ProtoMessage() {}
 
 func (x *DataKnowsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[40]
+	mi := &file_data_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2955,7 +3099,7 @@ func (x *DataKnowsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKnowsReply.ProtoReflect.Descriptor instead.
 func (*DataKnowsReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{40}
+	return file_data_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DataKnowsReply) GetKnown() bool {
@@ -2978,7 +3122,7 @@ type DataStop struct {
 
 func (x *DataStop) Reset() {
 	*x = DataStop{}
-	mi := &file_data_service_proto_msgTypes[41]
+	mi := &file_data_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2990,7 +3134,7 @@ func (x *DataStop) String() string {
 func (*DataStop) ProtoMessage() {}
 
 func (x *DataStop) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[41]
+	mi := &file_data_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3003,7 +3147,7 @@ func (x *DataStop) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStop.ProtoReflect.Descriptor instead.
 func (*DataStop) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{41}
+	return file_data_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DataStop) GetIno() uint64 {
@@ -3045,7 +3189,7 @@ type DataTallyRequest struct {
 
 func (x *DataTallyRequest) Reset() {
 	*x = DataTallyRequest{}
-	mi := &file_data_service_proto_msgTypes[42]
+	mi := &file_data_service_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3057,7 +3201,7 @@ func (x *DataTallyRequest) String() string {
 func (*DataTallyRequest) ProtoMessage() {}
 
 func (x *DataTallyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[42]
+	mi := &file_data_service_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3070,7 +3214,7 @@ func (x *DataTallyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataTallyRequest.ProtoReflect.Descriptor instead.
 func (*DataTallyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{42}
+	return file_data_service_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DataTallyRequest) GetHeader() *Header {
@@ -3108,7 +3252,7 @@ type DataLinked struct {
 
 func (x *DataLinked) Reset() {
 	*x = DataLinked{}
-	mi := &file_data_service_proto_msgTypes[43]
+	mi := &file_data_service_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3120,7 +3264,7 @@ func (x *DataLinked) String() string {
 func (*DataLinked) ProtoMessage() {}
 
 func (x *DataLinked) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[43]
+	mi := &file_data_service_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3133,7 +3277,7 @@ func (x *DataLinked) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLinked.ProtoReflect.Descriptor instead.
 func (*DataLinked) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{43}
+	return file_data_service_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DataLinked) GetIno() uint64 {
@@ -3183,7 +3327,7 @@ type DataReclaimableReply struct {
 
 func (x *DataReclaimableReply) Reset() {
 	*x = DataReclaimableReply{}
-	mi := &file_data_service_proto_msgTypes[44]
+	mi := &file_data_service_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3195,7 +3339,7 @@ func (x *DataReclaimableReply) String() string {
 func (*DataReclaimableReply) ProtoMessage() {}
 
 func (x *DataReclaimableReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[44]
+	mi := &file_data_service_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3208,7 +3352,7 @@ func (x *DataReclaimableReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReclaimableReply.ProtoReflect.Descriptor instead.
 func (*DataReclaimableReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{44}
+	return file_data_service_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DataReclaimableReply) GetBytes() int64 {
@@ -3244,7 +3388,7 @@ type DataSharedSpace struct {
 
 func (x *DataSharedSpace) Reset() {
 	*x = DataSharedSpace{}
-	mi := &file_data_service_proto_msgTypes[45]
+	mi := &file_data_service_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3256,7 +3400,7 @@ func (x *DataSharedSpace) String() string {
 func (*DataSharedSpace) ProtoMessage() {}
 
 func (x *DataSharedSpace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[45]
+	mi := &file_data_service_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3269,7 +3413,7 @@ func (x *DataSharedSpace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSharedSpace.ProtoReflect.Descriptor instead.
 func (*DataSharedSpace) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{45}
+	return file_data_service_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DataSharedSpace) GetKey() []byte {
@@ -3305,7 +3449,7 @@ type DataWrittenRequest struct {
 
 func (x *DataWrittenRequest) Reset() {
 	*x = DataWrittenRequest{}
-	mi := &file_data_service_proto_msgTypes[46]
+	mi := &file_data_service_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3317,7 +3461,7 @@ func (x *DataWrittenRequest) String() string {
 func (*DataWrittenRequest) ProtoMessage() {}
 
 func (x *DataWrittenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[46]
+	mi := &file_data_service_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3330,7 +3474,7 @@ func (x *DataWrittenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataWrittenRequest.ProtoReflect.Descriptor instead.
 func (*DataWrittenRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{46}
+	return file_data_service_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DataWrittenRequest) GetHeader() *Header {
@@ -3371,7 +3515,7 @@ type DataWrittenReply struct {
 
 func (x *DataWrittenReply) Reset() {
 	*x = DataWrittenReply{}
-	mi := &file_data_service_proto_msgTypes[47]
+	mi := &file_data_service_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3383,7 +3527,7 @@ func (x *DataWrittenReply) String() string {
 func (*DataWrittenReply) ProtoMessage() {}
 
 func (x *DataWrittenReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[47]
+	mi := &file_data_service_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3396,7 +3540,7 @@ func (x *DataWrittenReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataWrittenReply.ProtoReflect.Descriptor instead.
 func (*DataWrittenReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{47}
+	return file_data_service_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DataWrittenReply) GetKnown() bool {
@@ -3423,7 +3567,7 @@ type DataRange struct {
 
 func (x *DataRange) Reset() {
 	*x = DataRange{}
-	mi := &file_data_service_proto_msgTypes[48]
+	mi := &file_data_service_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3435,7 +3579,7 @@ func (x *DataRange) String() string {
 func (*DataRange) ProtoMessage() {}
 
 func (x *DataRange) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[48]
+	mi := &file_data_service_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3448,7 +3592,7 @@ func (x *DataRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRange.ProtoReflect.Descriptor instead.
 func (*DataRange) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{48}
+	return file_data_service_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DataRange) GetFrom() int64 {
@@ -3481,7 +3625,7 @@ type DataTallyReply struct {
 
 func (x *DataTallyReply) Reset() {
 	*x = DataTallyReply{}
-	mi := &file_data_service_proto_msgTypes[49]
+	mi := &file_data_service_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3493,7 +3637,7 @@ func (x *DataTallyReply) String() string {
 func (*DataTallyReply) ProtoMessage() {}
 
 func (x *DataTallyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[49]
+	mi := &file_data_service_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3506,7 +3650,7 @@ func (x *DataTallyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataTallyReply.ProtoReflect.Descriptor instead.
 func (*DataTallyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{49}
+	return file_data_service_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DataTallyReply) GetFiles() int64 {
@@ -3576,7 +3720,7 @@ type DataPathRequest struct {
 
 func (x *DataPathRequest) Reset() {
 	*x = DataPathRequest{}
-	mi := &file_data_service_proto_msgTypes[50]
+	mi := &file_data_service_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3588,7 +3732,7 @@ func (x *DataPathRequest) String() string {
 func (*DataPathRequest) ProtoMessage() {}
 
 func (x *DataPathRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[50]
+	mi := &file_data_service_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3601,7 +3745,7 @@ func (x *DataPathRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPathRequest.ProtoReflect.Descriptor instead.
 func (*DataPathRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{50}
+	return file_data_service_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DataPathRequest) GetHeader() *Header {
@@ -3635,7 +3779,7 @@ type DataPathReply struct {
 
 func (x *DataPathReply) Reset() {
 	*x = DataPathReply{}
-	mi := &file_data_service_proto_msgTypes[51]
+	mi := &file_data_service_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3647,7 +3791,7 @@ func (x *DataPathReply) String() string {
 func (*DataPathReply) ProtoMessage() {}
 
 func (x *DataPathReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[51]
+	mi := &file_data_service_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3660,7 +3804,7 @@ func (x *DataPathReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPathReply.ProtoReflect.Descriptor instead.
 func (*DataPathReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{51}
+	return file_data_service_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DataPathReply) GetPath() []byte {
@@ -3703,7 +3847,7 @@ type DataMakeRequest struct {
 
 func (x *DataMakeRequest) Reset() {
 	*x = DataMakeRequest{}
-	mi := &file_data_service_proto_msgTypes[52]
+	mi := &file_data_service_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3715,7 +3859,7 @@ func (x *DataMakeRequest) String() string {
 func (*DataMakeRequest) ProtoMessage() {}
 
 func (x *DataMakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[52]
+	mi := &file_data_service_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3728,7 +3872,7 @@ func (x *DataMakeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMakeRequest.ProtoReflect.Descriptor instead.
 func (*DataMakeRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{52}
+	return file_data_service_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DataMakeRequest) GetHeader() *Header {
@@ -3863,7 +4007,7 @@ type DataFill struct {
 
 func (x *DataFill) Reset() {
 	*x = DataFill{}
-	mi := &file_data_service_proto_msgTypes[53]
+	mi := &file_data_service_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3875,7 +4019,7 @@ func (x *DataFill) String() string {
 func (*DataFill) ProtoMessage() {}
 
 func (x *DataFill) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[53]
+	mi := &file_data_service_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3888,7 +4032,7 @@ func (x *DataFill) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFill.ProtoReflect.Descriptor instead.
 func (*DataFill) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{53}
+	return file_data_service_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DataFill) GetData() []byte {
@@ -3932,7 +4076,7 @@ type DataLinkRequest struct {
 
 func (x *DataLinkRequest) Reset() {
 	*x = DataLinkRequest{}
-	mi := &file_data_service_proto_msgTypes[54]
+	mi := &file_data_service_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3944,7 +4088,7 @@ func (x *DataLinkRequest) String() string {
 func (*DataLinkRequest) ProtoMessage() {}
 
 func (x *DataLinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[54]
+	mi := &file_data_service_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3957,7 +4101,7 @@ func (x *DataLinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLinkRequest.ProtoReflect.Descriptor instead.
 func (*DataLinkRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{54}
+	return file_data_service_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DataLinkRequest) GetHeader() *Header {
@@ -4009,7 +4153,7 @@ type DataDiscard struct {
 
 func (x *DataDiscard) Reset() {
 	*x = DataDiscard{}
-	mi := &file_data_service_proto_msgTypes[55]
+	mi := &file_data_service_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4021,7 +4165,7 @@ func (x *DataDiscard) String() string {
 func (*DataDiscard) ProtoMessage() {}
 
 func (x *DataDiscard) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[55]
+	mi := &file_data_service_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4034,7 +4178,7 @@ func (x *DataDiscard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDiscard.ProtoReflect.Descriptor instead.
 func (*DataDiscard) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{55}
+	return file_data_service_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DataDiscard) GetTree() uint64 {
@@ -4086,7 +4230,7 @@ type DataUnlinkRequest struct {
 
 func (x *DataUnlinkRequest) Reset() {
 	*x = DataUnlinkRequest{}
-	mi := &file_data_service_proto_msgTypes[56]
+	mi := &file_data_service_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4098,7 +4242,7 @@ func (x *DataUnlinkRequest) String() string {
 func (*DataUnlinkRequest) ProtoMessage() {}
 
 func (x *DataUnlinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[56]
+	mi := &file_data_service_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4111,7 +4255,7 @@ func (x *DataUnlinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUnlinkRequest.ProtoReflect.Descriptor instead.
 func (*DataUnlinkRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{56}
+	return file_data_service_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DataUnlinkRequest) GetHeader() *Header {
@@ -4172,7 +4316,7 @@ type DataRenameRequest struct {
 
 func (x *DataRenameRequest) Reset() {
 	*x = DataRenameRequest{}
-	mi := &file_data_service_proto_msgTypes[57]
+	mi := &file_data_service_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4184,7 +4328,7 @@ func (x *DataRenameRequest) String() string {
 func (*DataRenameRequest) ProtoMessage() {}
 
 func (x *DataRenameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[57]
+	mi := &file_data_service_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4197,7 +4341,7 @@ func (x *DataRenameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRenameRequest.ProtoReflect.Descriptor instead.
 func (*DataRenameRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{57}
+	return file_data_service_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DataRenameRequest) GetHeader() *Header {
@@ -4277,7 +4421,7 @@ type DataSetAttrRequest struct {
 
 func (x *DataSetAttrRequest) Reset() {
 	*x = DataSetAttrRequest{}
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4289,7 +4433,7 @@ func (x *DataSetAttrRequest) String() string {
 func (*DataSetAttrRequest) ProtoMessage() {}
 
 func (x *DataSetAttrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4302,7 +4446,7 @@ func (x *DataSetAttrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetAttrRequest.ProtoReflect.Descriptor instead.
 func (*DataSetAttrRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{58}
+	return file_data_service_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DataSetAttrRequest) GetHeader() *Header {
@@ -4407,7 +4551,7 @@ type DataLocation struct {
 
 func (x *DataLocation) Reset() {
 	*x = DataLocation{}
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4419,7 +4563,7 @@ func (x *DataLocation) String() string {
 func (*DataLocation) ProtoMessage() {}
 
 func (x *DataLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4432,7 +4576,7 @@ func (x *DataLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocation.ProtoReflect.Descriptor instead.
 func (*DataLocation) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{59}
+	return file_data_service_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DataLocation) GetBlock() []byte {
@@ -4469,7 +4613,7 @@ type DataPiece struct {
 
 func (x *DataPiece) Reset() {
 	*x = DataPiece{}
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4481,7 +4625,7 @@ func (x *DataPiece) String() string {
 func (*DataPiece) ProtoMessage() {}
 
 func (x *DataPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4494,7 +4638,7 @@ func (x *DataPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPiece.ProtoReflect.Descriptor instead.
 func (*DataPiece) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{60}
+	return file_data_service_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DataPiece) GetOff() int64 {
@@ -4556,7 +4700,7 @@ type DataCommitRequest struct {
 
 func (x *DataCommitRequest) Reset() {
 	*x = DataCommitRequest{}
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4568,7 +4712,7 @@ func (x *DataCommitRequest) String() string {
 func (*DataCommitRequest) ProtoMessage() {}
 
 func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4581,7 +4725,7 @@ func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommitRequest.ProtoReflect.Descriptor instead.
 func (*DataCommitRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{61}
+	return file_data_service_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DataCommitRequest) GetHeader() *Header {
@@ -4711,7 +4855,7 @@ type DataAppendRequest struct {
 
 func (x *DataAppendRequest) Reset() {
 	*x = DataAppendRequest{}
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4723,7 +4867,7 @@ func (x *DataAppendRequest) String() string {
 func (*DataAppendRequest) ProtoMessage() {}
 
 func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4736,7 +4880,7 @@ func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppendRequest.ProtoReflect.Descriptor instead.
 func (*DataAppendRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{62}
+	return file_data_service_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DataAppendRequest) GetHeader() *Header {
@@ -4807,7 +4951,7 @@ type DataCloneRequest struct {
 
 func (x *DataCloneRequest) Reset() {
 	*x = DataCloneRequest{}
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4819,7 +4963,7 @@ func (x *DataCloneRequest) String() string {
 func (*DataCloneRequest) ProtoMessage() {}
 
 func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4832,7 +4976,7 @@ func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneRequest.ProtoReflect.Descriptor instead.
 func (*DataCloneRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{63}
+	return file_data_service_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DataCloneRequest) GetHeader() *Header {
@@ -4924,7 +5068,7 @@ type DataReportRequest struct {
 
 func (x *DataReportRequest) Reset() {
 	*x = DataReportRequest{}
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4936,7 +5080,7 @@ func (x *DataReportRequest) String() string {
 func (*DataReportRequest) ProtoMessage() {}
 
 func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4949,7 +5093,7 @@ func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportRequest.ProtoReflect.Descriptor instead.
 func (*DataReportRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{64}
+	return file_data_service_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DataReportRequest) GetHeader() *Header {
@@ -4989,7 +5133,7 @@ type DataReportReply struct {
 
 func (x *DataReportReply) Reset() {
 	*x = DataReportReply{}
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5001,7 +5145,7 @@ func (x *DataReportReply) String() string {
 func (*DataReportReply) ProtoMessage() {}
 
 func (x *DataReportReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5014,7 +5158,7 @@ func (x *DataReportReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportReply.ProtoReflect.Descriptor instead.
 func (*DataReportReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{65}
+	return file_data_service_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DataReportReply) GetGroups() uint32 {
@@ -5034,7 +5178,7 @@ type DataHeldRequest struct {
 
 func (x *DataHeldRequest) Reset() {
 	*x = DataHeldRequest{}
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5046,7 +5190,7 @@ func (x *DataHeldRequest) String() string {
 func (*DataHeldRequest) ProtoMessage() {}
 
 func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5059,7 +5203,7 @@ func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldRequest.ProtoReflect.Descriptor instead.
 func (*DataHeldRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{66}
+	return file_data_service_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DataHeldRequest) GetHeader() *Header {
@@ -5088,7 +5232,7 @@ type DataHeldReply struct {
 
 func (x *DataHeldReply) Reset() {
 	*x = DataHeldReply{}
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5100,7 +5244,7 @@ func (x *DataHeldReply) String() string {
 func (*DataHeldReply) ProtoMessage() {}
 
 func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5113,7 +5257,7 @@ func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldReply.ProtoReflect.Descriptor instead.
 func (*DataHeldReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{67}
+	return file_data_service_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DataHeldReply) GetHeld() []bool {
@@ -5154,7 +5298,7 @@ type DataStoredRequest struct {
 
 func (x *DataStoredRequest) Reset() {
 	*x = DataStoredRequest{}
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5166,7 +5310,7 @@ func (x *DataStoredRequest) String() string {
 func (*DataStoredRequest) ProtoMessage() {}
 
 func (x *DataStoredRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5179,7 +5323,7 @@ func (x *DataStoredRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStoredRequest.ProtoReflect.Descriptor instead.
 func (*DataStoredRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{68}
+	return file_data_service_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DataStoredRequest) GetHeader() *Header {
@@ -5206,7 +5350,7 @@ type DataStoredReply struct {
 
 func (x *DataStoredReply) Reset() {
 	*x = DataStoredReply{}
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5218,7 +5362,7 @@ func (x *DataStoredReply) String() string {
 func (*DataStoredReply) ProtoMessage() {}
 
 func (x *DataStoredReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5231,7 +5375,7 @@ func (x *DataStoredReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStoredReply.ProtoReflect.Descriptor instead.
 func (*DataStoredReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{69}
+	return file_data_service_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DataStoredReply) GetBlocks() [][]byte {
@@ -5259,7 +5403,7 @@ type DataLocateRequest struct {
 
 func (x *DataLocateRequest) Reset() {
 	*x = DataLocateRequest{}
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5271,7 +5415,7 @@ func (x *DataLocateRequest) String() string {
 func (*DataLocateRequest) ProtoMessage() {}
 
 func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5284,7 +5428,7 @@ func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateRequest.ProtoReflect.Descriptor instead.
 func (*DataLocateRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{70}
+	return file_data_service_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DataLocateRequest) GetHeader() *Header {
@@ -5318,7 +5462,7 @@ type DataLocateReply struct {
 
 func (x *DataLocateReply) Reset() {
 	*x = DataLocateReply{}
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5330,7 +5474,7 @@ func (x *DataLocateReply) String() string {
 func (*DataLocateReply) ProtoMessage() {}
 
 func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5343,7 +5487,7 @@ func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateReply.ProtoReflect.Descriptor instead.
 func (*DataLocateReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{71}
+	return file_data_service_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DataLocateReply) GetPlaces() []*DataPlace {
@@ -5369,7 +5513,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5381,7 +5525,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5394,7 +5538,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{72}
+	return file_data_service_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DataPlace) GetNodes() []uint64 {
@@ -5414,7 +5558,7 @@ type DataBadRequest struct {
 
 func (x *DataBadRequest) Reset() {
 	*x = DataBadRequest{}
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5426,7 +5570,7 @@ func (x *DataBadRequest) String() string {
 func (*DataBadRequest) ProtoMessage() {}
 
 func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5439,7 +5583,7 @@ func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadRequest.ProtoReflect.Descriptor instead.
 func (*DataBadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{73}
+	return file_data_service_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DataBadRequest) GetHeader() *Header {
@@ -5466,7 +5610,7 @@ type DataBad struct {
 
 func (x *DataBad) Reset() {
 	*x = DataBad{}
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5478,7 +5622,7 @@ func (x *DataBad) String() string {
 func (*DataBad) ProtoMessage() {}
 
 func (x *DataBad) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5491,7 +5635,7 @@ func (x *DataBad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBad.ProtoReflect.Descriptor instead.
 func (*DataBad) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{74}
+	return file_data_service_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DataBad) GetBlock() []byte {
@@ -5516,7 +5660,7 @@ type DataBadReply struct {
 
 func (x *DataBadReply) Reset() {
 	*x = DataBadReply{}
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5528,7 +5672,7 @@ func (x *DataBadReply) String() string {
 func (*DataBadReply) ProtoMessage() {}
 
 func (x *DataBadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5541,7 +5685,7 @@ func (x *DataBadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadReply.ProtoReflect.Descriptor instead.
 func (*DataBadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{75}
+	return file_data_service_proto_rawDescGZIP(), []int{77}
 }
 
 type DataLastCopyRequest struct {
@@ -5555,7 +5699,7 @@ type DataLastCopyRequest struct {
 
 func (x *DataLastCopyRequest) Reset() {
 	*x = DataLastCopyRequest{}
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5567,7 +5711,7 @@ func (x *DataLastCopyRequest) String() string {
 func (*DataLastCopyRequest) ProtoMessage() {}
 
 func (x *DataLastCopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5580,7 +5724,7 @@ func (x *DataLastCopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLastCopyRequest.ProtoReflect.Descriptor instead.
 func (*DataLastCopyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{76}
+	return file_data_service_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DataLastCopyRequest) GetHeader() *Header {
@@ -5615,7 +5759,7 @@ type DataLastCopyReply struct {
 
 func (x *DataLastCopyReply) Reset() {
 	*x = DataLastCopyReply{}
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5627,7 +5771,7 @@ func (x *DataLastCopyReply) String() string {
 func (*DataLastCopyReply) ProtoMessage() {}
 
 func (x *DataLastCopyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5640,7 +5784,7 @@ func (x *DataLastCopyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLastCopyReply.ProtoReflect.Descriptor instead.
 func (*DataLastCopyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{77}
+	return file_data_service_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *DataLastCopyReply) GetDone() bool {
@@ -5675,7 +5819,7 @@ type DataCareRequest struct {
 
 func (x *DataCareRequest) Reset() {
 	*x = DataCareRequest{}
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5687,7 +5831,7 @@ func (x *DataCareRequest) String() string {
 func (*DataCareRequest) ProtoMessage() {}
 
 func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5700,7 +5844,7 @@ func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareRequest.ProtoReflect.Descriptor instead.
 func (*DataCareRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{78}
+	return file_data_service_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *DataCareRequest) GetHeader() *Header {
@@ -5756,7 +5900,7 @@ type DataCareReply struct {
 
 func (x *DataCareReply) Reset() {
 	*x = DataCareReply{}
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5768,7 +5912,7 @@ func (x *DataCareReply) String() string {
 func (*DataCareReply) ProtoMessage() {}
 
 func (x *DataCareReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5781,7 +5925,7 @@ func (x *DataCareReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareReply.ProtoReflect.Descriptor instead.
 func (*DataCareReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{79}
+	return file_data_service_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DataCareReply) GetBlocks() uint64 {
@@ -5964,7 +6108,7 @@ type DataCopies struct {
 
 func (x *DataCopies) Reset() {
 	*x = DataCopies{}
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5976,7 +6120,7 @@ func (x *DataCopies) String() string {
 func (*DataCopies) ProtoMessage() {}
 
 func (x *DataCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5989,7 +6133,7 @@ func (x *DataCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCopies.ProtoReflect.Descriptor instead.
 func (*DataCopies) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{80}
+	return file_data_service_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *DataCopies) GetCopies() uint32 {
@@ -6035,7 +6179,7 @@ type DataStore struct {
 
 func (x *DataStore) Reset() {
 	*x = DataStore{}
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6047,7 +6191,7 @@ func (x *DataStore) String() string {
 func (*DataStore) ProtoMessage() {}
 
 func (x *DataStore) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6060,7 +6204,7 @@ func (x *DataStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStore.ProtoReflect.Descriptor instead.
 func (*DataStore) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{81}
+	return file_data_service_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *DataStore) GetNode() uint64 {
@@ -6125,7 +6269,7 @@ type DataCheckRequest struct {
 
 func (x *DataCheckRequest) Reset() {
 	*x = DataCheckRequest{}
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6137,7 +6281,7 @@ func (x *DataCheckRequest) String() string {
 func (*DataCheckRequest) ProtoMessage() {}
 
 func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6150,7 +6294,7 @@ func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckRequest.ProtoReflect.Descriptor instead.
 func (*DataCheckRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{82}
+	return file_data_service_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *DataCheckRequest) GetHeader() *Header {
@@ -6199,7 +6343,7 @@ type DataCheckReply struct {
 
 func (x *DataCheckReply) Reset() {
 	*x = DataCheckReply{}
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6211,7 +6355,7 @@ func (x *DataCheckReply) String() string {
 func (*DataCheckReply) ProtoMessage() {}
 
 func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6224,7 +6368,7 @@ func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckReply.ProtoReflect.Descriptor instead.
 func (*DataCheckReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{83}
+	return file_data_service_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *DataCheckReply) GetNext() []byte {
@@ -6260,7 +6404,7 @@ type DataFinding struct {
 
 func (x *DataFinding) Reset() {
 	*x = DataFinding{}
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6272,7 +6416,7 @@ func (x *DataFinding) String() string {
 func (*DataFinding) ProtoMessage() {}
 
 func (x *DataFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6285,7 +6429,7 @@ func (x *DataFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFinding.ProtoReflect.Descriptor instead.
 func (*DataFinding) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{84}
+	return file_data_service_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *DataFinding) GetWhat() string {
@@ -6334,7 +6478,7 @@ type DataFileLock struct {
 
 func (x *DataFileLock) Reset() {
 	*x = DataFileLock{}
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6346,7 +6490,7 @@ func (x *DataFileLock) String() string {
 func (*DataFileLock) ProtoMessage() {}
 
 func (x *DataFileLock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6359,7 +6503,7 @@ func (x *DataFileLock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFileLock.ProtoReflect.Descriptor instead.
 func (*DataFileLock) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{85}
+	return file_data_service_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *DataFileLock) GetIno() uint64 {
@@ -6455,7 +6599,7 @@ type DataLockRequest struct {
 
 func (x *DataLockRequest) Reset() {
 	*x = DataLockRequest{}
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6467,7 +6611,7 @@ func (x *DataLockRequest) String() string {
 func (*DataLockRequest) ProtoMessage() {}
 
 func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6480,7 +6624,7 @@ func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockRequest.ProtoReflect.Descriptor instead.
 func (*DataLockRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{86}
+	return file_data_service_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *DataLockRequest) GetHeader() *Header {
@@ -6600,7 +6744,7 @@ type DataLockProbe struct {
 
 func (x *DataLockProbe) Reset() {
 	*x = DataLockProbe{}
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6612,7 +6756,7 @@ func (x *DataLockProbe) String() string {
 func (*DataLockProbe) ProtoMessage() {}
 
 func (x *DataLockProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6625,7 +6769,7 @@ func (x *DataLockProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockProbe.ProtoReflect.Descriptor instead.
 func (*DataLockProbe) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{87}
+	return file_data_service_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *DataLockProbe) GetNumber() uint64 {
@@ -6666,7 +6810,7 @@ type DataLockReply struct {
 
 func (x *DataLockReply) Reset() {
 	*x = DataLockReply{}
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6678,7 +6822,7 @@ func (x *DataLockReply) String() string {
 func (*DataLockReply) ProtoMessage() {}
 
 func (x *DataLockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6691,7 +6835,7 @@ func (x *DataLockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockReply.ProtoReflect.Descriptor instead.
 func (*DataLockReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{88}
+	return file_data_service_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *DataLockReply) GetUnknown() bool {
@@ -6780,7 +6924,7 @@ type DataKeepLocksRequest struct {
 
 func (x *DataKeepLocksRequest) Reset() {
 	*x = DataKeepLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6792,7 +6936,7 @@ func (x *DataKeepLocksRequest) String() string {
 func (*DataKeepLocksRequest) ProtoMessage() {}
 
 func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6805,7 +6949,7 @@ func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{89}
+	return file_data_service_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *DataKeepLocksRequest) GetHeader() *Header {
@@ -6919,7 +7063,7 @@ type DataKeepLocksReply struct {
 
 func (x *DataKeepLocksReply) Reset() {
 	*x = DataKeepLocksReply{}
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6931,7 +7075,7 @@ func (x *DataKeepLocksReply) String() string {
 func (*DataKeepLocksReply) ProtoMessage() {}
 
 func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6944,7 +7088,7 @@ func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksReply.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{90}
+	return file_data_service_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *DataKeepLocksReply) GetEpoch() uint64 {
@@ -6992,7 +7136,7 @@ type DataLocksRequest struct {
 
 func (x *DataLocksRequest) Reset() {
 	*x = DataLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7004,7 +7148,7 @@ func (x *DataLocksRequest) String() string {
 func (*DataLocksRequest) ProtoMessage() {}
 
 func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7017,7 +7161,7 @@ func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{91}
+	return file_data_service_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *DataLocksRequest) GetHeader() *Header {
@@ -7046,7 +7190,7 @@ type DataLocksReply struct {
 
 func (x *DataLocksReply) Reset() {
 	*x = DataLocksReply{}
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7058,7 +7202,7 @@ func (x *DataLocksReply) String() string {
 func (*DataLocksReply) ProtoMessage() {}
 
 func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7071,7 +7215,7 @@ func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksReply.ProtoReflect.Descriptor instead.
 func (*DataLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{92}
+	return file_data_service_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *DataLocksReply) GetHeld() []*DataFileLock {
@@ -7119,7 +7263,7 @@ type BlockPutRequest struct {
 
 func (x *BlockPutRequest) Reset() {
 	*x = BlockPutRequest{}
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7131,7 +7275,7 @@ func (x *BlockPutRequest) String() string {
 func (*BlockPutRequest) ProtoMessage() {}
 
 func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7144,7 +7288,7 @@ func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutRequest.ProtoReflect.Descriptor instead.
 func (*BlockPutRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{93}
+	return file_data_service_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *BlockPutRequest) GetHeader() *Header {
@@ -7219,7 +7363,7 @@ type BlockPutReply struct {
 
 func (x *BlockPutReply) Reset() {
 	*x = BlockPutReply{}
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7231,7 +7375,7 @@ func (x *BlockPutReply) String() string {
 func (*BlockPutReply) ProtoMessage() {}
 
 func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7244,7 +7388,7 @@ func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutReply.ProtoReflect.Descriptor instead.
 func (*BlockPutReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{94}
+	return file_data_service_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *BlockPutReply) GetSynced() bool {
@@ -7271,7 +7415,7 @@ type BlockReadRequest struct {
 
 func (x *BlockReadRequest) Reset() {
 	*x = BlockReadRequest{}
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7283,7 +7427,7 @@ func (x *BlockReadRequest) String() string {
 func (*BlockReadRequest) ProtoMessage() {}
 
 func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7296,7 +7440,7 @@ func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadRequest.ProtoReflect.Descriptor instead.
 func (*BlockReadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{95}
+	return file_data_service_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *BlockReadRequest) GetHeader() *Header {
@@ -7365,7 +7509,7 @@ type BlockReadReply struct {
 
 func (x *BlockReadReply) Reset() {
 	*x = BlockReadReply{}
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7377,7 +7521,7 @@ func (x *BlockReadReply) String() string {
 func (*BlockReadReply) ProtoMessage() {}
 
 func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7390,7 +7534,7 @@ func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadReply.ProtoReflect.Descriptor instead.
 func (*BlockReadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{96}
+	return file_data_service_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *BlockReadReply) GetData() []byte {
@@ -7417,7 +7561,7 @@ type BlockDeleteRequest struct {
 
 func (x *BlockDeleteRequest) Reset() {
 	*x = BlockDeleteRequest{}
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7429,7 +7573,7 @@ func (x *BlockDeleteRequest) String() string {
 func (*BlockDeleteRequest) ProtoMessage() {}
 
 func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7442,7 +7586,7 @@ func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteRequest.ProtoReflect.Descriptor instead.
 func (*BlockDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{97}
+	return file_data_service_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *BlockDeleteRequest) GetHeader() *Header {
@@ -7467,7 +7611,7 @@ type BlockDeleteReply struct {
 
 func (x *BlockDeleteReply) Reset() {
 	*x = BlockDeleteReply{}
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7479,7 +7623,7 @@ func (x *BlockDeleteReply) String() string {
 func (*BlockDeleteReply) ProtoMessage() {}
 
 func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7492,7 +7636,7 @@ func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteReply.ProtoReflect.Descriptor instead.
 func (*BlockDeleteReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{98}
+	return file_data_service_proto_rawDescGZIP(), []int{100}
 }
 
 type BlockSyncRequest struct {
@@ -7504,7 +7648,7 @@ type BlockSyncRequest struct {
 
 func (x *BlockSyncRequest) Reset() {
 	*x = BlockSyncRequest{}
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7516,7 +7660,7 @@ func (x *BlockSyncRequest) String() string {
 func (*BlockSyncRequest) ProtoMessage() {}
 
 func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7529,7 +7673,7 @@ func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncRequest.ProtoReflect.Descriptor instead.
 func (*BlockSyncRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{99}
+	return file_data_service_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *BlockSyncRequest) GetHeader() *Header {
@@ -7547,7 +7691,7 @@ type BlockSyncReply struct {
 
 func (x *BlockSyncReply) Reset() {
 	*x = BlockSyncReply{}
-	mi := &file_data_service_proto_msgTypes[100]
+	mi := &file_data_service_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7559,7 +7703,7 @@ func (x *BlockSyncReply) String() string {
 func (*BlockSyncReply) ProtoMessage() {}
 
 func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[100]
+	mi := &file_data_service_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7572,7 +7716,7 @@ func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncReply.ProtoReflect.Descriptor instead.
 func (*BlockSyncReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{100}
+	return file_data_service_proto_rawDescGZIP(), []int{102}
 }
 
 type BlockSpaceRequest struct {
@@ -7584,7 +7728,7 @@ type BlockSpaceRequest struct {
 
 func (x *BlockSpaceRequest) Reset() {
 	*x = BlockSpaceRequest{}
-	mi := &file_data_service_proto_msgTypes[101]
+	mi := &file_data_service_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7596,7 +7740,7 @@ func (x *BlockSpaceRequest) String() string {
 func (*BlockSpaceRequest) ProtoMessage() {}
 
 func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[101]
+	mi := &file_data_service_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7609,7 +7753,7 @@ func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceRequest.ProtoReflect.Descriptor instead.
 func (*BlockSpaceRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{101}
+	return file_data_service_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *BlockSpaceRequest) GetHeader() *Header {
@@ -7631,7 +7775,7 @@ type BlockSpaceReply struct {
 
 func (x *BlockSpaceReply) Reset() {
 	*x = BlockSpaceReply{}
-	mi := &file_data_service_proto_msgTypes[102]
+	mi := &file_data_service_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7643,7 +7787,7 @@ func (x *BlockSpaceReply) String() string {
 func (*BlockSpaceReply) ProtoMessage() {}
 
 func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[102]
+	mi := &file_data_service_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7656,7 +7800,7 @@ func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceReply.ProtoReflect.Descriptor instead.
 func (*BlockSpaceReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{102}
+	return file_data_service_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *BlockSpaceReply) GetFree() int64 {
@@ -7697,7 +7841,7 @@ type BlockHaveRequest struct {
 
 func (x *BlockHaveRequest) Reset() {
 	*x = BlockHaveRequest{}
-	mi := &file_data_service_proto_msgTypes[103]
+	mi := &file_data_service_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7709,7 +7853,7 @@ func (x *BlockHaveRequest) String() string {
 func (*BlockHaveRequest) ProtoMessage() {}
 
 func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[103]
+	mi := &file_data_service_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7722,7 +7866,7 @@ func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveRequest.ProtoReflect.Descriptor instead.
 func (*BlockHaveRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{103}
+	return file_data_service_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *BlockHaveRequest) GetHeader() *Header {
@@ -7748,7 +7892,7 @@ type BlockHaveReply struct {
 
 func (x *BlockHaveReply) Reset() {
 	*x = BlockHaveReply{}
-	mi := &file_data_service_proto_msgTypes[104]
+	mi := &file_data_service_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7760,7 +7904,7 @@ func (x *BlockHaveReply) String() string {
 func (*BlockHaveReply) ProtoMessage() {}
 
 func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[104]
+	mi := &file_data_service_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7773,7 +7917,7 @@ func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveReply.ProtoReflect.Descriptor instead.
 func (*BlockHaveReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{104}
+	return file_data_service_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *BlockHaveReply) GetSizes() []uint32 {
@@ -7793,7 +7937,7 @@ type BlockFetchRequest struct {
 
 func (x *BlockFetchRequest) Reset() {
 	*x = BlockFetchRequest{}
-	mi := &file_data_service_proto_msgTypes[105]
+	mi := &file_data_service_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7805,7 +7949,7 @@ func (x *BlockFetchRequest) String() string {
 func (*BlockFetchRequest) ProtoMessage() {}
 
 func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[105]
+	mi := &file_data_service_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7818,7 +7962,7 @@ func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchRequest.ProtoReflect.Descriptor instead.
 func (*BlockFetchRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{105}
+	return file_data_service_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *BlockFetchRequest) GetHeader() *Header {
@@ -7847,7 +7991,7 @@ type BlockFetch struct {
 
 func (x *BlockFetch) Reset() {
 	*x = BlockFetch{}
-	mi := &file_data_service_proto_msgTypes[106]
+	mi := &file_data_service_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7859,7 +8003,7 @@ func (x *BlockFetch) String() string {
 func (*BlockFetch) ProtoMessage() {}
 
 func (x *BlockFetch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[106]
+	mi := &file_data_service_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7872,7 +8016,7 @@ func (x *BlockFetch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetch.ProtoReflect.Descriptor instead.
 func (*BlockFetch) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{106}
+	return file_data_service_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *BlockFetch) GetBlock() []byte {
@@ -7912,7 +8056,7 @@ type BlockFetchReply struct {
 
 func (x *BlockFetchReply) Reset() {
 	*x = BlockFetchReply{}
-	mi := &file_data_service_proto_msgTypes[107]
+	mi := &file_data_service_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7924,7 +8068,7 @@ func (x *BlockFetchReply) String() string {
 func (*BlockFetchReply) ProtoMessage() {}
 
 func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[107]
+	mi := &file_data_service_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7937,7 +8081,7 @@ func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchReply.ProtoReflect.Descriptor instead.
 func (*BlockFetchReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{107}
+	return file_data_service_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *BlockFetchReply) GetBlocks() []*BlockFetched {
@@ -7957,7 +8101,7 @@ type BlockFetched struct {
 
 func (x *BlockFetched) Reset() {
 	*x = BlockFetched{}
-	mi := &file_data_service_proto_msgTypes[108]
+	mi := &file_data_service_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7969,7 +8113,7 @@ func (x *BlockFetched) String() string {
 func (*BlockFetched) ProtoMessage() {}
 
 func (x *BlockFetched) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[108]
+	mi := &file_data_service_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7982,7 +8126,7 @@ func (x *BlockFetched) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetched.ProtoReflect.Descriptor instead.
 func (*BlockFetched) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{108}
+	return file_data_service_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *BlockFetched) GetKind() int32 {
@@ -8009,7 +8153,7 @@ type BlockVerifyRequest struct {
 
 func (x *BlockVerifyRequest) Reset() {
 	*x = BlockVerifyRequest{}
-	mi := &file_data_service_proto_msgTypes[109]
+	mi := &file_data_service_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8021,7 +8165,7 @@ func (x *BlockVerifyRequest) String() string {
 func (*BlockVerifyRequest) ProtoMessage() {}
 
 func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[109]
+	mi := &file_data_service_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8034,7 +8178,7 @@ func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyRequest.ProtoReflect.Descriptor instead.
 func (*BlockVerifyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{109}
+	return file_data_service_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *BlockVerifyRequest) GetHeader() *Header {
@@ -8060,7 +8204,7 @@ type BlockVerifyReply struct {
 
 func (x *BlockVerifyReply) Reset() {
 	*x = BlockVerifyReply{}
-	mi := &file_data_service_proto_msgTypes[110]
+	mi := &file_data_service_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8072,7 +8216,7 @@ func (x *BlockVerifyReply) String() string {
 func (*BlockVerifyReply) ProtoMessage() {}
 
 func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[110]
+	mi := &file_data_service_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8085,7 +8229,7 @@ func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyReply.ProtoReflect.Descriptor instead.
 func (*BlockVerifyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{110}
+	return file_data_service_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *BlockVerifyReply) GetKinds() []int32 {
@@ -8106,7 +8250,7 @@ type BlockListRequest struct {
 
 func (x *BlockListRequest) Reset() {
 	*x = BlockListRequest{}
-	mi := &file_data_service_proto_msgTypes[111]
+	mi := &file_data_service_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8118,7 +8262,7 @@ func (x *BlockListRequest) String() string {
 func (*BlockListRequest) ProtoMessage() {}
 
 func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[111]
+	mi := &file_data_service_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8131,7 +8275,7 @@ func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListRequest.ProtoReflect.Descriptor instead.
 func (*BlockListRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{111}
+	return file_data_service_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *BlockListRequest) GetHeader() *Header {
@@ -8165,7 +8309,7 @@ type BlockListReply struct {
 
 func (x *BlockListReply) Reset() {
 	*x = BlockListReply{}
-	mi := &file_data_service_proto_msgTypes[112]
+	mi := &file_data_service_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8177,7 +8321,7 @@ func (x *BlockListReply) String() string {
 func (*BlockListReply) ProtoMessage() {}
 
 func (x *BlockListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[112]
+	mi := &file_data_service_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8190,7 +8334,7 @@ func (x *BlockListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListReply.ProtoReflect.Descriptor instead.
 func (*BlockListReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{112}
+	return file_data_service_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *BlockListReply) GetBlocks() [][]byte {
@@ -8216,7 +8360,7 @@ type BlockCollectRequest struct {
 
 func (x *BlockCollectRequest) Reset() {
 	*x = BlockCollectRequest{}
-	mi := &file_data_service_proto_msgTypes[113]
+	mi := &file_data_service_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8228,7 +8372,7 @@ func (x *BlockCollectRequest) String() string {
 func (*BlockCollectRequest) ProtoMessage() {}
 
 func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[113]
+	mi := &file_data_service_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8241,7 +8385,7 @@ func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectRequest.ProtoReflect.Descriptor instead.
 func (*BlockCollectRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{113}
+	return file_data_service_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *BlockCollectRequest) GetHeader() *Header {
@@ -8260,7 +8404,7 @@ type BlockCollectReply struct {
 
 func (x *BlockCollectReply) Reset() {
 	*x = BlockCollectReply{}
-	mi := &file_data_service_proto_msgTypes[114]
+	mi := &file_data_service_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8272,7 +8416,7 @@ func (x *BlockCollectReply) String() string {
 func (*BlockCollectReply) ProtoMessage() {}
 
 func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[114]
+	mi := &file_data_service_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8285,7 +8429,7 @@ func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectReply.ProtoReflect.Descriptor instead.
 func (*BlockCollectReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{114}
+	return file_data_service_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *BlockCollectReply) GetDeleted() int64 {
@@ -8314,7 +8458,7 @@ type DataPermitRequest struct {
 
 func (x *DataPermitRequest) Reset() {
 	*x = DataPermitRequest{}
-	mi := &file_data_service_proto_msgTypes[115]
+	mi := &file_data_service_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8326,7 +8470,7 @@ func (x *DataPermitRequest) String() string {
 func (*DataPermitRequest) ProtoMessage() {}
 
 func (x *DataPermitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[115]
+	mi := &file_data_service_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8339,7 +8483,7 @@ func (x *DataPermitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPermitRequest.ProtoReflect.Descriptor instead.
 func (*DataPermitRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{115}
+	return file_data_service_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *DataPermitRequest) GetHeader() *Header {
@@ -8421,7 +8565,7 @@ type DataPermitReply struct {
 
 func (x *DataPermitReply) Reset() {
 	*x = DataPermitReply{}
-	mi := &file_data_service_proto_msgTypes[116]
+	mi := &file_data_service_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8433,7 +8577,7 @@ func (x *DataPermitReply) String() string {
 func (*DataPermitReply) ProtoMessage() {}
 
 func (x *DataPermitReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[116]
+	mi := &file_data_service_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8446,7 +8590,7 @@ func (x *DataPermitReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPermitReply.ProtoReflect.Descriptor instead.
 func (*DataPermitReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{116}
+	return file_data_service_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *DataPermitReply) GetPath() []byte {
@@ -8465,7 +8609,7 @@ type DataAncestorsReply struct {
 
 func (x *DataAncestorsReply) Reset() {
 	*x = DataAncestorsReply{}
-	mi := &file_data_service_proto_msgTypes[117]
+	mi := &file_data_service_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8477,7 +8621,7 @@ func (x *DataAncestorsReply) String() string {
 func (*DataAncestorsReply) ProtoMessage() {}
 
 func (x *DataAncestorsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[117]
+	mi := &file_data_service_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8490,7 +8634,7 @@ func (x *DataAncestorsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAncestorsReply.ProtoReflect.Descriptor instead.
 func (*DataAncestorsReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{117}
+	return file_data_service_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *DataAncestorsReply) GetInodes() [][]byte {
@@ -8668,7 +8812,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x10DataSpaceRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05slots\x18\x02 \x01(\bR\x05slots\x12\x1b\n" +
-	"\twant_room\x18< \x01(\bR\bwantRoom\"\xb1\x03\n" +
+	"\twant_room\x18< \x01(\bR\bwantRoom\"\xc9\x03\n" +
 	"\x0eDataSpaceReply\x12\x12\n" +
 	"\x04used\x18\x01 \x01(\x03R\x04used\x12\x16\n" +
 	"\x06inodes\x18\x02 \x01(\x03R\x06inodes\x12\x16\n" +
@@ -8682,19 +8826,30 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04load\x18\n" +
 	" \x01(\x01R\x04load\x12\x1f\n" +
 	"\vplanner_off\x18\v \x01(\bR\n" +
-	"plannerOff\x12%\n" +
+	"plannerOff\x12\x16\n" +
+	"\x06splits\x18\f \x01(\fR\x06splits\x12%\n" +
 	"\x0eemptying_trash\x18< \x01(\bR\remptyingTrash\x12!\n" +
 	"\ftrash_unused\x18= \x01(\bR\vtrashUnused\x12+\n" +
 	"\x11cluster_trashless\x18> \x01(\bR\x10clusterTrashless\"J\n" +
 	"\bDataSlot\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\rR\x04slot\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\rR\x05group\x12\x14\n" +
-	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"a\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"w\n" +
 	"\vDataSlotUse\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\rR\x04slot\x12\x16\n" +
 	"\x06inodes\x18\x02 \x01(\x03R\x06inodes\x12\x12\n" +
 	"\x04more\x18\x03 \x01(\bR\x04more\x12\x12\n" +
-	"\x04load\x18\x04 \x01(\x01R\x04load\"Q\n" +
+	"\x04load\x18\x04 \x01(\x01R\x04load\x12\x14\n" +
+	"\x05bytes\x18\x05 \x01(\x03R\x05bytes\"y\n" +
+	"\x10DataSplitRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
+	"\x04slot\x18\x02 \x01(\rR\x04slot\x12\x12\n" +
+	"\x04into\x18\x03 \x01(\rR\x04into\x12\x16\n" +
+	"\x06weight\x18\x04 \x01(\x03R\x06weight\"P\n" +
+	"\x0eDataSplitReply\x12\x12\n" +
+	"\x04slot\x18\x01 \x01(\rR\x04slot\x12\x16\n" +
+	"\x06weight\x18\x02 \x01(\x03R\x06weight\x12\x12\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"Q\n" +
 	"\x10DataWeighRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
 	"\x06inodes\x18\x02 \x01(\bR\x06inodes\"V\n" +
@@ -9213,7 +9368,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13DATA_LOCK_OP_UNLOCK\x10\x03\x12\x17\n" +
 	"\x13DATA_LOCK_OP_CANCEL\x10\x04\x12\x14\n" +
 	"\x10DATA_LOCK_OP_ASK\x10\x05\x12\x16\n" +
-	"\x12DATA_LOCK_OP_STATE\x10\x062\x9f\x1d\n" +
+	"\x12DATA_LOCK_OP_STATE\x10\x062\xd8\x1d\n" +
 	"\x04Data\x128\n" +
 	"\x06Lookup\x12\x18.dc.v1.DataLookupRequest\x1a\x14.dc.v1.DataAttrReply\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.DataStatRequest\x1a\x14.dc.v1.DataAttrReply\x127\n" +
@@ -9261,6 +9416,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\aCommand\x12\x19.dc.v1.DataCommandRequest\x1a\x17.dc.v1.DataCommandReply\x12:\n" +
 	"\x06Spread\x12\x18.dc.v1.DataSpreadRequest\x1a\x16.dc.v1.DataSpreadReply\x124\n" +
 	"\x04Move\x12\x16.dc.v1.DataMoveRequest\x1a\x14.dc.v1.DataMoveReply\x127\n" +
+	"\x05Split\x12\x17.dc.v1.DataSplitRequest\x1a\x15.dc.v1.DataSplitReply\x127\n" +
 	"\x05Weigh\x12\x17.dc.v1.DataWeighRequest\x1a\x15.dc.v1.DataWeighReply\x12=\n" +
 	"\aPlanner\x12\x19.dc.v1.DataPlannerRequest\x1a\x17.dc.v1.DataPlannerReply\x127\n" +
 	"\x05Knows\x12\x17.dc.v1.DataKnowsRequest\x1a\x15.dc.v1.DataKnowsReply\x124\n" +
@@ -9304,7 +9460,7 @@ func file_data_service_proto_rawDescGZIP() []byte {
 }
 
 var file_data_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 118)
+var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 120)
 var file_data_service_proto_goTypes = []any{
 	(DataLockOp)(0),                   // 0: dc.v1.DataLockOp
 	(*DataAttr)(nil),                  // 1: dc.v1.DataAttr
@@ -9336,134 +9492,136 @@ var file_data_service_proto_goTypes = []any{
 	(*DataSpaceReply)(nil),            // 27: dc.v1.DataSpaceReply
 	(*DataSlot)(nil),                  // 28: dc.v1.DataSlot
 	(*DataSlotUse)(nil),               // 29: dc.v1.DataSlotUse
-	(*DataWeighRequest)(nil),          // 30: dc.v1.DataWeighRequest
-	(*DataWeighReply)(nil),            // 31: dc.v1.DataWeighReply
-	(*DataPlannerRequest)(nil),        // 32: dc.v1.DataPlannerRequest
-	(*DataPlannerReply)(nil),          // 33: dc.v1.DataPlannerReply
-	(*DataMoveRequest)(nil),           // 34: dc.v1.DataMoveRequest
-	(*DataMoveReply)(nil),             // 35: dc.v1.DataMoveReply
-	(*DataCommandRequest)(nil),        // 36: dc.v1.DataCommandRequest
-	(*DataCommandReply)(nil),          // 37: dc.v1.DataCommandReply
-	(*DataSpreadRequest)(nil),         // 38: dc.v1.DataSpreadRequest
-	(*DataSpreadReply)(nil),           // 39: dc.v1.DataSpreadReply
-	(*DataKnowsRequest)(nil),          // 40: dc.v1.DataKnowsRequest
-	(*DataKnowsReply)(nil),            // 41: dc.v1.DataKnowsReply
-	(*DataStop)(nil),                  // 42: dc.v1.DataStop
-	(*DataTallyRequest)(nil),          // 43: dc.v1.DataTallyRequest
-	(*DataLinked)(nil),                // 44: dc.v1.DataLinked
-	(*DataReclaimableReply)(nil),      // 45: dc.v1.DataReclaimableReply
-	(*DataSharedSpace)(nil),           // 46: dc.v1.DataSharedSpace
-	(*DataWrittenRequest)(nil),        // 47: dc.v1.DataWrittenRequest
-	(*DataWrittenReply)(nil),          // 48: dc.v1.DataWrittenReply
-	(*DataRange)(nil),                 // 49: dc.v1.DataRange
-	(*DataTallyReply)(nil),            // 50: dc.v1.DataTallyReply
-	(*DataPathRequest)(nil),           // 51: dc.v1.DataPathRequest
-	(*DataPathReply)(nil),             // 52: dc.v1.DataPathReply
-	(*DataMakeRequest)(nil),           // 53: dc.v1.DataMakeRequest
-	(*DataFill)(nil),                  // 54: dc.v1.DataFill
-	(*DataLinkRequest)(nil),           // 55: dc.v1.DataLinkRequest
-	(*DataDiscard)(nil),               // 56: dc.v1.DataDiscard
-	(*DataUnlinkRequest)(nil),         // 57: dc.v1.DataUnlinkRequest
-	(*DataRenameRequest)(nil),         // 58: dc.v1.DataRenameRequest
-	(*DataSetAttrRequest)(nil),        // 59: dc.v1.DataSetAttrRequest
-	(*DataLocation)(nil),              // 60: dc.v1.DataLocation
-	(*DataPiece)(nil),                 // 61: dc.v1.DataPiece
-	(*DataCommitRequest)(nil),         // 62: dc.v1.DataCommitRequest
-	(*DataAppendRequest)(nil),         // 63: dc.v1.DataAppendRequest
-	(*DataCloneRequest)(nil),          // 64: dc.v1.DataCloneRequest
-	(*DataReportRequest)(nil),         // 65: dc.v1.DataReportRequest
-	(*DataReportReply)(nil),           // 66: dc.v1.DataReportReply
-	(*DataHeldRequest)(nil),           // 67: dc.v1.DataHeldRequest
-	(*DataHeldReply)(nil),             // 68: dc.v1.DataHeldReply
-	(*DataStoredRequest)(nil),         // 69: dc.v1.DataStoredRequest
-	(*DataStoredReply)(nil),           // 70: dc.v1.DataStoredReply
-	(*DataLocateRequest)(nil),         // 71: dc.v1.DataLocateRequest
-	(*DataLocateReply)(nil),           // 72: dc.v1.DataLocateReply
-	(*DataPlace)(nil),                 // 73: dc.v1.DataPlace
-	(*DataBadRequest)(nil),            // 74: dc.v1.DataBadRequest
-	(*DataBad)(nil),                   // 75: dc.v1.DataBad
-	(*DataBadReply)(nil),              // 76: dc.v1.DataBadReply
-	(*DataLastCopyRequest)(nil),       // 77: dc.v1.DataLastCopyRequest
-	(*DataLastCopyReply)(nil),         // 78: dc.v1.DataLastCopyReply
-	(*DataCareRequest)(nil),           // 79: dc.v1.DataCareRequest
-	(*DataCareReply)(nil),             // 80: dc.v1.DataCareReply
-	(*DataCopies)(nil),                // 81: dc.v1.DataCopies
-	(*DataStore)(nil),                 // 82: dc.v1.DataStore
-	(*DataCheckRequest)(nil),          // 83: dc.v1.DataCheckRequest
-	(*DataCheckReply)(nil),            // 84: dc.v1.DataCheckReply
-	(*DataFinding)(nil),               // 85: dc.v1.DataFinding
-	(*DataFileLock)(nil),              // 86: dc.v1.DataFileLock
-	(*DataLockRequest)(nil),           // 87: dc.v1.DataLockRequest
-	(*DataLockProbe)(nil),             // 88: dc.v1.DataLockProbe
-	(*DataLockReply)(nil),             // 89: dc.v1.DataLockReply
-	(*DataKeepLocksRequest)(nil),      // 90: dc.v1.DataKeepLocksRequest
-	(*DataKeepLocksReply)(nil),        // 91: dc.v1.DataKeepLocksReply
-	(*DataLocksRequest)(nil),          // 92: dc.v1.DataLocksRequest
-	(*DataLocksReply)(nil),            // 93: dc.v1.DataLocksReply
-	(*BlockPutRequest)(nil),           // 94: dc.v1.BlockPutRequest
-	(*BlockPutReply)(nil),             // 95: dc.v1.BlockPutReply
-	(*BlockReadRequest)(nil),          // 96: dc.v1.BlockReadRequest
-	(*BlockReadReply)(nil),            // 97: dc.v1.BlockReadReply
-	(*BlockDeleteRequest)(nil),        // 98: dc.v1.BlockDeleteRequest
-	(*BlockDeleteReply)(nil),          // 99: dc.v1.BlockDeleteReply
-	(*BlockSyncRequest)(nil),          // 100: dc.v1.BlockSyncRequest
-	(*BlockSyncReply)(nil),            // 101: dc.v1.BlockSyncReply
-	(*BlockSpaceRequest)(nil),         // 102: dc.v1.BlockSpaceRequest
-	(*BlockSpaceReply)(nil),           // 103: dc.v1.BlockSpaceReply
-	(*BlockHaveRequest)(nil),          // 104: dc.v1.BlockHaveRequest
-	(*BlockHaveReply)(nil),            // 105: dc.v1.BlockHaveReply
-	(*BlockFetchRequest)(nil),         // 106: dc.v1.BlockFetchRequest
-	(*BlockFetch)(nil),                // 107: dc.v1.BlockFetch
-	(*BlockFetchReply)(nil),           // 108: dc.v1.BlockFetchReply
-	(*BlockFetched)(nil),              // 109: dc.v1.BlockFetched
-	(*BlockVerifyRequest)(nil),        // 110: dc.v1.BlockVerifyRequest
-	(*BlockVerifyReply)(nil),          // 111: dc.v1.BlockVerifyReply
-	(*BlockListRequest)(nil),          // 112: dc.v1.BlockListRequest
-	(*BlockListReply)(nil),            // 113: dc.v1.BlockListReply
-	(*BlockCollectRequest)(nil),       // 114: dc.v1.BlockCollectRequest
-	(*BlockCollectReply)(nil),         // 115: dc.v1.BlockCollectReply
-	(*DataPermitRequest)(nil),         // 116: dc.v1.DataPermitRequest
-	(*DataPermitReply)(nil),           // 117: dc.v1.DataPermitReply
-	(*DataAncestorsReply)(nil),        // 118: dc.v1.DataAncestorsReply
-	(*DataSettings)(nil),              // 119: dc.v1.DataSettings
-	(*Header)(nil),                    // 120: dc.v1.Header
-	(*DataChangesRequest)(nil),        // 121: dc.v1.DataChangesRequest
-	(*DataCloneTreeRequest)(nil),      // 122: dc.v1.DataCloneTreeRequest
-	(*DataSnapshotRequest)(nil),       // 123: dc.v1.DataSnapshotRequest
-	(*DataReadSnapshotRequest)(nil),   // 124: dc.v1.DataReadSnapshotRequest
-	(*DataSnapshotStepRequest)(nil),   // 125: dc.v1.DataSnapshotStepRequest
-	(*DataConfigureRequest)(nil),      // 126: dc.v1.DataConfigureRequest
-	(*DataDelegateRequest)(nil),       // 127: dc.v1.DataDelegateRequest
-	(*DataKeepDelegationRequest)(nil), // 128: dc.v1.DataKeepDelegationRequest
-	(*DataWriteBackRequest)(nil),      // 129: dc.v1.DataWriteBackRequest
-	(*DataChangesReply)(nil),          // 130: dc.v1.DataChangesReply
-	(*DataCloneTreeReply)(nil),        // 131: dc.v1.DataCloneTreeReply
-	(*DataSnapshotReply)(nil),         // 132: dc.v1.DataSnapshotReply
-	(*DataSnapshotStepReply)(nil),     // 133: dc.v1.DataSnapshotStepReply
-	(*DataQuotaReply)(nil),            // 134: dc.v1.DataQuotaReply
-	(*DataDelegateReply)(nil),         // 135: dc.v1.DataDelegateReply
-	(*DataKeepDelegationReply)(nil),   // 136: dc.v1.DataKeepDelegationReply
-	(*DataWriteBackReply)(nil),        // 137: dc.v1.DataWriteBackReply
+	(*DataSplitRequest)(nil),          // 30: dc.v1.DataSplitRequest
+	(*DataSplitReply)(nil),            // 31: dc.v1.DataSplitReply
+	(*DataWeighRequest)(nil),          // 32: dc.v1.DataWeighRequest
+	(*DataWeighReply)(nil),            // 33: dc.v1.DataWeighReply
+	(*DataPlannerRequest)(nil),        // 34: dc.v1.DataPlannerRequest
+	(*DataPlannerReply)(nil),          // 35: dc.v1.DataPlannerReply
+	(*DataMoveRequest)(nil),           // 36: dc.v1.DataMoveRequest
+	(*DataMoveReply)(nil),             // 37: dc.v1.DataMoveReply
+	(*DataCommandRequest)(nil),        // 38: dc.v1.DataCommandRequest
+	(*DataCommandReply)(nil),          // 39: dc.v1.DataCommandReply
+	(*DataSpreadRequest)(nil),         // 40: dc.v1.DataSpreadRequest
+	(*DataSpreadReply)(nil),           // 41: dc.v1.DataSpreadReply
+	(*DataKnowsRequest)(nil),          // 42: dc.v1.DataKnowsRequest
+	(*DataKnowsReply)(nil),            // 43: dc.v1.DataKnowsReply
+	(*DataStop)(nil),                  // 44: dc.v1.DataStop
+	(*DataTallyRequest)(nil),          // 45: dc.v1.DataTallyRequest
+	(*DataLinked)(nil),                // 46: dc.v1.DataLinked
+	(*DataReclaimableReply)(nil),      // 47: dc.v1.DataReclaimableReply
+	(*DataSharedSpace)(nil),           // 48: dc.v1.DataSharedSpace
+	(*DataWrittenRequest)(nil),        // 49: dc.v1.DataWrittenRequest
+	(*DataWrittenReply)(nil),          // 50: dc.v1.DataWrittenReply
+	(*DataRange)(nil),                 // 51: dc.v1.DataRange
+	(*DataTallyReply)(nil),            // 52: dc.v1.DataTallyReply
+	(*DataPathRequest)(nil),           // 53: dc.v1.DataPathRequest
+	(*DataPathReply)(nil),             // 54: dc.v1.DataPathReply
+	(*DataMakeRequest)(nil),           // 55: dc.v1.DataMakeRequest
+	(*DataFill)(nil),                  // 56: dc.v1.DataFill
+	(*DataLinkRequest)(nil),           // 57: dc.v1.DataLinkRequest
+	(*DataDiscard)(nil),               // 58: dc.v1.DataDiscard
+	(*DataUnlinkRequest)(nil),         // 59: dc.v1.DataUnlinkRequest
+	(*DataRenameRequest)(nil),         // 60: dc.v1.DataRenameRequest
+	(*DataSetAttrRequest)(nil),        // 61: dc.v1.DataSetAttrRequest
+	(*DataLocation)(nil),              // 62: dc.v1.DataLocation
+	(*DataPiece)(nil),                 // 63: dc.v1.DataPiece
+	(*DataCommitRequest)(nil),         // 64: dc.v1.DataCommitRequest
+	(*DataAppendRequest)(nil),         // 65: dc.v1.DataAppendRequest
+	(*DataCloneRequest)(nil),          // 66: dc.v1.DataCloneRequest
+	(*DataReportRequest)(nil),         // 67: dc.v1.DataReportRequest
+	(*DataReportReply)(nil),           // 68: dc.v1.DataReportReply
+	(*DataHeldRequest)(nil),           // 69: dc.v1.DataHeldRequest
+	(*DataHeldReply)(nil),             // 70: dc.v1.DataHeldReply
+	(*DataStoredRequest)(nil),         // 71: dc.v1.DataStoredRequest
+	(*DataStoredReply)(nil),           // 72: dc.v1.DataStoredReply
+	(*DataLocateRequest)(nil),         // 73: dc.v1.DataLocateRequest
+	(*DataLocateReply)(nil),           // 74: dc.v1.DataLocateReply
+	(*DataPlace)(nil),                 // 75: dc.v1.DataPlace
+	(*DataBadRequest)(nil),            // 76: dc.v1.DataBadRequest
+	(*DataBad)(nil),                   // 77: dc.v1.DataBad
+	(*DataBadReply)(nil),              // 78: dc.v1.DataBadReply
+	(*DataLastCopyRequest)(nil),       // 79: dc.v1.DataLastCopyRequest
+	(*DataLastCopyReply)(nil),         // 80: dc.v1.DataLastCopyReply
+	(*DataCareRequest)(nil),           // 81: dc.v1.DataCareRequest
+	(*DataCareReply)(nil),             // 82: dc.v1.DataCareReply
+	(*DataCopies)(nil),                // 83: dc.v1.DataCopies
+	(*DataStore)(nil),                 // 84: dc.v1.DataStore
+	(*DataCheckRequest)(nil),          // 85: dc.v1.DataCheckRequest
+	(*DataCheckReply)(nil),            // 86: dc.v1.DataCheckReply
+	(*DataFinding)(nil),               // 87: dc.v1.DataFinding
+	(*DataFileLock)(nil),              // 88: dc.v1.DataFileLock
+	(*DataLockRequest)(nil),           // 89: dc.v1.DataLockRequest
+	(*DataLockProbe)(nil),             // 90: dc.v1.DataLockProbe
+	(*DataLockReply)(nil),             // 91: dc.v1.DataLockReply
+	(*DataKeepLocksRequest)(nil),      // 92: dc.v1.DataKeepLocksRequest
+	(*DataKeepLocksReply)(nil),        // 93: dc.v1.DataKeepLocksReply
+	(*DataLocksRequest)(nil),          // 94: dc.v1.DataLocksRequest
+	(*DataLocksReply)(nil),            // 95: dc.v1.DataLocksReply
+	(*BlockPutRequest)(nil),           // 96: dc.v1.BlockPutRequest
+	(*BlockPutReply)(nil),             // 97: dc.v1.BlockPutReply
+	(*BlockReadRequest)(nil),          // 98: dc.v1.BlockReadRequest
+	(*BlockReadReply)(nil),            // 99: dc.v1.BlockReadReply
+	(*BlockDeleteRequest)(nil),        // 100: dc.v1.BlockDeleteRequest
+	(*BlockDeleteReply)(nil),          // 101: dc.v1.BlockDeleteReply
+	(*BlockSyncRequest)(nil),          // 102: dc.v1.BlockSyncRequest
+	(*BlockSyncReply)(nil),            // 103: dc.v1.BlockSyncReply
+	(*BlockSpaceRequest)(nil),         // 104: dc.v1.BlockSpaceRequest
+	(*BlockSpaceReply)(nil),           // 105: dc.v1.BlockSpaceReply
+	(*BlockHaveRequest)(nil),          // 106: dc.v1.BlockHaveRequest
+	(*BlockHaveReply)(nil),            // 107: dc.v1.BlockHaveReply
+	(*BlockFetchRequest)(nil),         // 108: dc.v1.BlockFetchRequest
+	(*BlockFetch)(nil),                // 109: dc.v1.BlockFetch
+	(*BlockFetchReply)(nil),           // 110: dc.v1.BlockFetchReply
+	(*BlockFetched)(nil),              // 111: dc.v1.BlockFetched
+	(*BlockVerifyRequest)(nil),        // 112: dc.v1.BlockVerifyRequest
+	(*BlockVerifyReply)(nil),          // 113: dc.v1.BlockVerifyReply
+	(*BlockListRequest)(nil),          // 114: dc.v1.BlockListRequest
+	(*BlockListReply)(nil),            // 115: dc.v1.BlockListReply
+	(*BlockCollectRequest)(nil),       // 116: dc.v1.BlockCollectRequest
+	(*BlockCollectReply)(nil),         // 117: dc.v1.BlockCollectReply
+	(*DataPermitRequest)(nil),         // 118: dc.v1.DataPermitRequest
+	(*DataPermitReply)(nil),           // 119: dc.v1.DataPermitReply
+	(*DataAncestorsReply)(nil),        // 120: dc.v1.DataAncestorsReply
+	(*DataSettings)(nil),              // 121: dc.v1.DataSettings
+	(*Header)(nil),                    // 122: dc.v1.Header
+	(*DataChangesRequest)(nil),        // 123: dc.v1.DataChangesRequest
+	(*DataCloneTreeRequest)(nil),      // 124: dc.v1.DataCloneTreeRequest
+	(*DataSnapshotRequest)(nil),       // 125: dc.v1.DataSnapshotRequest
+	(*DataReadSnapshotRequest)(nil),   // 126: dc.v1.DataReadSnapshotRequest
+	(*DataSnapshotStepRequest)(nil),   // 127: dc.v1.DataSnapshotStepRequest
+	(*DataConfigureRequest)(nil),      // 128: dc.v1.DataConfigureRequest
+	(*DataDelegateRequest)(nil),       // 129: dc.v1.DataDelegateRequest
+	(*DataKeepDelegationRequest)(nil), // 130: dc.v1.DataKeepDelegationRequest
+	(*DataWriteBackRequest)(nil),      // 131: dc.v1.DataWriteBackRequest
+	(*DataChangesReply)(nil),          // 132: dc.v1.DataChangesReply
+	(*DataCloneTreeReply)(nil),        // 133: dc.v1.DataCloneTreeReply
+	(*DataSnapshotReply)(nil),         // 134: dc.v1.DataSnapshotReply
+	(*DataSnapshotStepReply)(nil),     // 135: dc.v1.DataSnapshotStepReply
+	(*DataQuotaReply)(nil),            // 136: dc.v1.DataQuotaReply
+	(*DataDelegateReply)(nil),         // 137: dc.v1.DataDelegateReply
+	(*DataKeepDelegationReply)(nil),   // 138: dc.v1.DataKeepDelegationReply
+	(*DataWriteBackReply)(nil),        // 139: dc.v1.DataWriteBackReply
 }
 var file_data_service_proto_depIdxs = []int32{
-	119, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
+	121, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
 	1,   // 1: dc.v1.DataAttrReply.attr:type_name -> dc.v1.DataAttr
 	3,   // 2: dc.v1.DataAttrReply.grant:type_name -> dc.v1.DataGrant
 	1,   // 3: dc.v1.DataAttrReply.fresh:type_name -> dc.v1.DataAttr
-	120, // 4: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
+	122, // 4: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
 	7,   // 5: dc.v1.DataLeasesRequest.released:type_name -> dc.v1.DataClaim
-	120, // 6: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
-	120, // 7: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
+	122, // 6: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
+	122, // 7: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
 	7,   // 8: dc.v1.DataLeasesReply.recalled:type_name -> dc.v1.DataClaim
-	120, // 9: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
-	120, // 10: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
-	120, // 11: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
-	120, // 12: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
+	122, // 9: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
+	122, // 10: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
+	122, // 11: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
+	122, // 12: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
 	1,   // 13: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
 	14,  // 14: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
 	3,   // 15: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
 	16,  // 16: dc.v1.DataContentReply.ahead:type_name -> dc.v1.DataContentReply
-	120, // 17: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
+	122, // 17: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
 	1,   // 18: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
 	18,  // 19: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
 	3,   // 20: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
@@ -9471,231 +9629,234 @@ var file_data_service_proto_depIdxs = []int32{
 	18,  // 22: dc.v1.DataReadSnapshotReply.entries:type_name -> dc.v1.DataEntry
 	16,  // 23: dc.v1.DataReadSnapshotReply.content:type_name -> dc.v1.DataContentReply
 	3,   // 24: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
-	120, // 25: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
-	120, // 26: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
-	120, // 27: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
+	122, // 25: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
+	122, // 26: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
+	122, // 27: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
 	28,  // 28: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
 	29,  // 29: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
-	120, // 30: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
-	29,  // 31: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
-	120, // 32: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
-	120, // 33: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
-	120, // 34: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
-	120, // 35: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
-	120, // 36: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
-	120, // 37: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
-	42,  // 38: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
-	46,  // 39: dc.v1.DataReclaimableReply.shared:type_name -> dc.v1.DataSharedSpace
-	42,  // 40: dc.v1.DataReclaimableReply.rest:type_name -> dc.v1.DataStop
-	120, // 41: dc.v1.DataWrittenRequest.header:type_name -> dc.v1.Header
-	49,  // 42: dc.v1.DataWrittenReply.ranges:type_name -> dc.v1.DataRange
-	44,  // 43: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
-	42,  // 44: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
-	120, // 45: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
-	120, // 46: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
-	54,  // 47: dc.v1.DataMakeRequest.fill:type_name -> dc.v1.DataFill
-	120, // 48: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
-	120, // 49: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
-	56,  // 50: dc.v1.DataUnlinkRequest.discard:type_name -> dc.v1.DataDiscard
-	120, // 51: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
-	56,  // 52: dc.v1.DataRenameRequest.discard:type_name -> dc.v1.DataDiscard
-	120, // 53: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
-	120, // 54: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
-	60,  // 55: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
-	61,  // 56: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
-	120, // 57: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
-	60,  // 58: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
-	120, // 59: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
-	120, // 60: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
-	120, // 61: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
-	120, // 62: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
-	120, // 63: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
-	73,  // 64: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
-	120, // 65: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
-	75,  // 66: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
-	120, // 67: dc.v1.DataLastCopyRequest.header:type_name -> dc.v1.Header
-	120, // 68: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
-	81,  // 69: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
-	82,  // 70: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
-	33,  // 71: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
-	120, // 72: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
-	85,  // 73: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
-	120, // 74: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
-	0,   // 75: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
-	86,  // 76: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
-	86,  // 77: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
-	86,  // 78: dc.v1.DataLockProbe.wanted:type_name -> dc.v1.DataFileLock
-	86,  // 79: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
-	88,  // 80: dc.v1.DataLockReply.probes:type_name -> dc.v1.DataLockProbe
-	120, // 81: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
-	86,  // 82: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
-	120, // 83: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
-	86,  // 84: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
-	86,  // 85: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
-	120, // 86: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
-	120, // 87: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
-	120, // 88: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
-	120, // 89: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
-	120, // 90: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
-	120, // 91: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
-	120, // 92: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
-	107, // 93: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
-	109, // 94: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
-	120, // 95: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
-	120, // 96: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
-	120, // 97: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
-	120, // 98: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
-	11,  // 99: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
-	12,  // 100: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
-	13,  // 101: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
-	15,  // 102: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
-	17,  // 103: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
-	43,  // 104: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
-	43,  // 105: dc.v1.Data.Reclaimable:input_type -> dc.v1.DataTallyRequest
-	47,  // 106: dc.v1.Data.Written:input_type -> dc.v1.DataWrittenRequest
-	121, // 107: dc.v1.Data.Changes:input_type -> dc.v1.DataChangesRequest
-	12,  // 108: dc.v1.Data.Lineage:input_type -> dc.v1.DataStatRequest
-	12,  // 109: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
-	22,  // 110: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
-	12,  // 111: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
-	26,  // 112: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
-	53,  // 113: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
-	55,  // 114: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
-	57,  // 115: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
-	57,  // 116: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
-	58,  // 117: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
-	59,  // 118: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
-	62,  // 119: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
-	63,  // 120: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
-	64,  // 121: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	122, // 122: dc.v1.Data.CloneTree:input_type -> dc.v1.DataCloneTreeRequest
-	25,  // 123: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	22,  // 124: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	65,  // 125: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	67,  // 126: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	69,  // 127: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
-	71,  // 128: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	74,  // 129: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	79,  // 130: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	77,  // 131: dc.v1.Data.LastCopy:input_type -> dc.v1.DataLastCopyRequest
-	4,   // 132: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	5,   // 133: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
-	8,   // 134: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
-	83,  // 135: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	87,  // 136: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	87,  // 137: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	87,  // 138: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
-	90,  // 139: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	92,  // 140: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	36,  // 141: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
-	38,  // 142: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
-	34,  // 143: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
-	30,  // 144: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
-	32,  // 145: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
-	40,  // 146: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
-	51,  // 147: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
-	116, // 148: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
-	12,  // 149: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
-	123, // 150: dc.v1.Data.TakeSnapshot:input_type -> dc.v1.DataSnapshotRequest
-	123, // 151: dc.v1.Data.DropSnapshot:input_type -> dc.v1.DataSnapshotRequest
-	123, // 152: dc.v1.Data.Snapshots:input_type -> dc.v1.DataSnapshotRequest
-	124, // 153: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
-	125, // 154: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
-	126, // 155: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
-	12,  // 156: dc.v1.Data.Quota:input_type -> dc.v1.DataStatRequest
-	127, // 157: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
-	128, // 158: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
-	129, // 159: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
-	94,  // 160: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	94,  // 161: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
-	96,  // 162: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	96,  // 163: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
-	98,  // 164: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	100, // 165: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	102, // 166: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	104, // 167: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	106, // 168: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	110, // 169: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	112, // 170: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	114, // 171: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 172: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 173: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	16,  // 174: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	16,  // 175: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	19,  // 176: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	50,  // 177: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
-	45,  // 178: dc.v1.Data.Reclaimable:output_type -> dc.v1.DataReclaimableReply
-	48,  // 179: dc.v1.Data.Written:output_type -> dc.v1.DataWrittenReply
-	130, // 180: dc.v1.Data.Changes:output_type -> dc.v1.DataChangesReply
-	118, // 181: dc.v1.Data.Lineage:output_type -> dc.v1.DataAncestorsReply
-	21,  // 182: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	23,  // 183: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	24,  // 184: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	27,  // 185: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 186: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 187: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 188: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 189: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 190: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 191: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 192: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 193: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 194: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	131, // 195: dc.v1.Data.CloneTree:output_type -> dc.v1.DataCloneTreeReply
-	2,   // 196: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 197: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	66,  // 198: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	68,  // 199: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	70,  // 200: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
-	72,  // 201: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	76,  // 202: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	80,  // 203: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	78,  // 204: dc.v1.Data.LastCopy:output_type -> dc.v1.DataLastCopyReply
-	10,  // 205: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	6,   // 206: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
-	9,   // 207: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
-	84,  // 208: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	89,  // 209: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	89,  // 210: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	89,  // 211: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
-	91,  // 212: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	93,  // 213: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	37,  // 214: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	39,  // 215: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	35,  // 216: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	31,  // 217: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	33,  // 218: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	41,  // 219: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	52,  // 220: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	117, // 221: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
-	118, // 222: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
-	132, // 223: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
-	132, // 224: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
-	132, // 225: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
-	20,  // 226: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
-	133, // 227: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
-	2,   // 228: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
-	134, // 229: dc.v1.Data.Quota:output_type -> dc.v1.DataQuotaReply
-	135, // 230: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
-	136, // 231: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
-	137, // 232: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
-	95,  // 233: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	95,  // 234: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
-	97,  // 235: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	97,  // 236: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
-	99,  // 237: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	101, // 238: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	103, // 239: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	105, // 240: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	108, // 241: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	111, // 242: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	113, // 243: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	115, // 244: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	172, // [172:245] is the sub-list for method output_type
-	99,  // [99:172] is the sub-list for method input_type
-	99,  // [99:99] is the sub-list for extension type_name
-	99,  // [99:99] is the sub-list for extension extendee
-	0,   // [0:99] is the sub-list for field type_name
+	122, // 30: dc.v1.DataSplitRequest.header:type_name -> dc.v1.Header
+	122, // 31: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
+	29,  // 32: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
+	122, // 33: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
+	122, // 34: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
+	122, // 35: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
+	122, // 36: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
+	122, // 37: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
+	122, // 38: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
+	44,  // 39: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
+	48,  // 40: dc.v1.DataReclaimableReply.shared:type_name -> dc.v1.DataSharedSpace
+	44,  // 41: dc.v1.DataReclaimableReply.rest:type_name -> dc.v1.DataStop
+	122, // 42: dc.v1.DataWrittenRequest.header:type_name -> dc.v1.Header
+	51,  // 43: dc.v1.DataWrittenReply.ranges:type_name -> dc.v1.DataRange
+	46,  // 44: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
+	44,  // 45: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
+	122, // 46: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
+	122, // 47: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
+	56,  // 48: dc.v1.DataMakeRequest.fill:type_name -> dc.v1.DataFill
+	122, // 49: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
+	122, // 50: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
+	58,  // 51: dc.v1.DataUnlinkRequest.discard:type_name -> dc.v1.DataDiscard
+	122, // 52: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
+	58,  // 53: dc.v1.DataRenameRequest.discard:type_name -> dc.v1.DataDiscard
+	122, // 54: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
+	122, // 55: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
+	62,  // 56: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
+	63,  // 57: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
+	122, // 58: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
+	62,  // 59: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
+	122, // 60: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
+	122, // 61: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
+	122, // 62: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
+	122, // 63: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
+	122, // 64: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
+	75,  // 65: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
+	122, // 66: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
+	77,  // 67: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
+	122, // 68: dc.v1.DataLastCopyRequest.header:type_name -> dc.v1.Header
+	122, // 69: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
+	83,  // 70: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
+	84,  // 71: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
+	35,  // 72: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
+	122, // 73: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
+	87,  // 74: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
+	122, // 75: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
+	0,   // 76: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
+	88,  // 77: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
+	88,  // 78: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
+	88,  // 79: dc.v1.DataLockProbe.wanted:type_name -> dc.v1.DataFileLock
+	88,  // 80: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
+	90,  // 81: dc.v1.DataLockReply.probes:type_name -> dc.v1.DataLockProbe
+	122, // 82: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
+	88,  // 83: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
+	122, // 84: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
+	88,  // 85: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
+	88,  // 86: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
+	122, // 87: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
+	122, // 88: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
+	122, // 89: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
+	122, // 90: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
+	122, // 91: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
+	122, // 92: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
+	122, // 93: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
+	109, // 94: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
+	111, // 95: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
+	122, // 96: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
+	122, // 97: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
+	122, // 98: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
+	122, // 99: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
+	11,  // 100: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
+	12,  // 101: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
+	13,  // 102: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
+	15,  // 103: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
+	17,  // 104: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
+	45,  // 105: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
+	45,  // 106: dc.v1.Data.Reclaimable:input_type -> dc.v1.DataTallyRequest
+	49,  // 107: dc.v1.Data.Written:input_type -> dc.v1.DataWrittenRequest
+	123, // 108: dc.v1.Data.Changes:input_type -> dc.v1.DataChangesRequest
+	12,  // 109: dc.v1.Data.Lineage:input_type -> dc.v1.DataStatRequest
+	12,  // 110: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
+	22,  // 111: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
+	12,  // 112: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
+	26,  // 113: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
+	55,  // 114: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
+	57,  // 115: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
+	59,  // 116: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
+	59,  // 117: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
+	60,  // 118: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
+	61,  // 119: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
+	64,  // 120: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
+	65,  // 121: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
+	66,  // 122: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
+	124, // 123: dc.v1.Data.CloneTree:input_type -> dc.v1.DataCloneTreeRequest
+	25,  // 124: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	22,  // 125: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	67,  // 126: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	69,  // 127: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	71,  // 128: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
+	73,  // 129: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	76,  // 130: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	81,  // 131: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	79,  // 132: dc.v1.Data.LastCopy:input_type -> dc.v1.DataLastCopyRequest
+	4,   // 133: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	5,   // 134: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
+	8,   // 135: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
+	85,  // 136: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	89,  // 137: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	89,  // 138: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	89,  // 139: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
+	92,  // 140: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	94,  // 141: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	38,  // 142: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	40,  // 143: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	36,  // 144: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	30,  // 145: dc.v1.Data.Split:input_type -> dc.v1.DataSplitRequest
+	32,  // 146: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
+	34,  // 147: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
+	42,  // 148: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	53,  // 149: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	118, // 150: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
+	12,  // 151: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
+	125, // 152: dc.v1.Data.TakeSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	125, // 153: dc.v1.Data.DropSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	125, // 154: dc.v1.Data.Snapshots:input_type -> dc.v1.DataSnapshotRequest
+	126, // 155: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
+	127, // 156: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
+	128, // 157: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
+	12,  // 158: dc.v1.Data.Quota:input_type -> dc.v1.DataStatRequest
+	129, // 159: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
+	130, // 160: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
+	131, // 161: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
+	96,  // 162: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	96,  // 163: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
+	98,  // 164: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	98,  // 165: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	100, // 166: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	102, // 167: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	104, // 168: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	106, // 169: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	108, // 170: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	112, // 171: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	114, // 172: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	116, // 173: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 174: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 175: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	16,  // 176: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	16,  // 177: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	19,  // 178: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	52,  // 179: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
+	47,  // 180: dc.v1.Data.Reclaimable:output_type -> dc.v1.DataReclaimableReply
+	50,  // 181: dc.v1.Data.Written:output_type -> dc.v1.DataWrittenReply
+	132, // 182: dc.v1.Data.Changes:output_type -> dc.v1.DataChangesReply
+	120, // 183: dc.v1.Data.Lineage:output_type -> dc.v1.DataAncestorsReply
+	21,  // 184: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	23,  // 185: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	24,  // 186: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	27,  // 187: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 188: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 189: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 190: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 191: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 192: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 193: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 194: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 195: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 196: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	133, // 197: dc.v1.Data.CloneTree:output_type -> dc.v1.DataCloneTreeReply
+	2,   // 198: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 199: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	68,  // 200: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	70,  // 201: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	72,  // 202: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
+	74,  // 203: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	78,  // 204: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	82,  // 205: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	80,  // 206: dc.v1.Data.LastCopy:output_type -> dc.v1.DataLastCopyReply
+	10,  // 207: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	6,   // 208: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
+	9,   // 209: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
+	86,  // 210: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	91,  // 211: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	91,  // 212: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	91,  // 213: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
+	93,  // 214: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	95,  // 215: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	39,  // 216: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	41,  // 217: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	37,  // 218: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	31,  // 219: dc.v1.Data.Split:output_type -> dc.v1.DataSplitReply
+	33,  // 220: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	35,  // 221: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	43,  // 222: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	54,  // 223: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	119, // 224: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
+	120, // 225: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
+	134, // 226: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
+	134, // 227: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
+	134, // 228: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
+	20,  // 229: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
+	135, // 230: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
+	2,   // 231: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
+	136, // 232: dc.v1.Data.Quota:output_type -> dc.v1.DataQuotaReply
+	137, // 233: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
+	138, // 234: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
+	139, // 235: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
+	97,  // 236: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	97,  // 237: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
+	99,  // 238: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	99,  // 239: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	101, // 240: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	103, // 241: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	105, // 242: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	107, // 243: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	110, // 244: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	113, // 245: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	115, // 246: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	117, // 247: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	174, // [174:248] is the sub-list for method output_type
+	100, // [100:174] is the sub-list for method input_type
+	100, // [100:100] is the sub-list for extension type_name
+	100, // [100:100] is the sub-list for extension extendee
+	0,   // [0:100] is the sub-list for field type_name
 }
 
 func init() { file_data_service_proto_init() }
@@ -9709,17 +9870,17 @@ func file_data_service_proto_init() {
 	file_data_watch_proto_init()
 	file_data_writeback_proto_init()
 	file_header_proto_init()
-	file_data_service_proto_msgTypes[31].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[52].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[58].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[61].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[33].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[54].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[60].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[63].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_service_proto_rawDesc), len(file_data_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   118,
+			NumMessages:   120,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -67,6 +67,7 @@ const (
 	Data_Command_FullMethodName        = "/dc.v1.Data/Command"
 	Data_Spread_FullMethodName         = "/dc.v1.Data/Spread"
 	Data_Move_FullMethodName           = "/dc.v1.Data/Move"
+	Data_Split_FullMethodName          = "/dc.v1.Data/Split"
 	Data_Weigh_FullMethodName          = "/dc.v1.Data/Weigh"
 	Data_Planner_FullMethodName        = "/dc.v1.Data/Planner"
 	Data_Knows_FullMethodName          = "/dc.v1.Data/Knows"
@@ -161,6 +162,8 @@ type DataClient interface {
 	Spread(ctx context.Context, in *DataSpreadRequest, opts ...grpc.CallOption) (*DataSpreadReply, error)
 	// Move has a slot leave for another group, and answers when that serves it.
 	Move(ctx context.Context, in *DataMoveRequest, opts ...grpc.CallOption) (*DataMoveReply, error)
+	// Split takes one step of the split of a slot. It needs format 0.14.
+	Split(ctx context.Context, in *DataSplitRequest, opts ...grpc.CallOption) (*DataSplitReply, error)
 	// Weigh tells how busy or how large a group's slots are.
 	Weigh(ctx context.Context, in *DataWeighRequest, opts ...grpc.CallOption) (*DataWeighReply, error)
 	// Planner tells what data/0's leader does about groups and slots, and turns that off or on.
@@ -654,6 +657,16 @@ func (c *dataClient) Move(ctx context.Context, in *DataMoveRequest, opts ...grpc
 	return out, nil
 }
 
+func (c *dataClient) Split(ctx context.Context, in *DataSplitRequest, opts ...grpc.CallOption) (*DataSplitReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataSplitReply)
+	err := c.cc.Invoke(ctx, Data_Split_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *dataClient) Weigh(ctx context.Context, in *DataWeighRequest, opts ...grpc.CallOption) (*DataWeighReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DataWeighReply)
@@ -890,6 +903,8 @@ type DataServer interface {
 	Spread(context.Context, *DataSpreadRequest) (*DataSpreadReply, error)
 	// Move has a slot leave for another group, and answers when that serves it.
 	Move(context.Context, *DataMoveRequest) (*DataMoveReply, error)
+	// Split takes one step of the split of a slot. It needs format 0.14.
+	Split(context.Context, *DataSplitRequest) (*DataSplitReply, error)
 	// Weigh tells how busy or how large a group's slots are.
 	Weigh(context.Context, *DataWeighRequest) (*DataWeighReply, error)
 	// Planner tells what data/0's leader does about groups and slots, and turns that off or on.
@@ -1064,6 +1079,9 @@ func (UnimplementedDataServer) Spread(context.Context, *DataSpreadRequest) (*Dat
 }
 func (UnimplementedDataServer) Move(context.Context, *DataMoveRequest) (*DataMoveReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Move not implemented")
+}
+func (UnimplementedDataServer) Split(context.Context, *DataSplitRequest) (*DataSplitReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Split not implemented")
 }
 func (UnimplementedDataServer) Weigh(context.Context, *DataWeighRequest) (*DataWeighReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Weigh not implemented")
@@ -1933,6 +1951,24 @@ func _Data_Move_Handler(srv interface{}, ctx context.Context, dec func(interface
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Data_Split_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataSplitRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Split(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Split_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Split(ctx, req.(*DataSplitRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Data_Weigh_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DataWeighRequest)
 	if err := dec(in); err != nil {
@@ -2403,6 +2439,10 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Move",
 			Handler:    _Data_Move_Handler,
+		},
+		{
+			MethodName: "Split",
+			Handler:    _Data_Split_Handler,
 		},
 		{
 			MethodName: "Weigh",

@@ -9,12 +9,11 @@
 package dcpb
 
 import (
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
-
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -714,26 +713,23 @@ func file_metrics_service_proto_rawDescGZIP() []byte {
 	return file_metrics_service_proto_rawDescData
 }
 
-var (
-	file_metrics_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-	file_metrics_service_proto_msgTypes  = make([]protoimpl.MessageInfo, 10)
-	file_metrics_service_proto_goTypes   = []any{
-		MetricsCurrentRequest_Part(0), // 0: dc.v1.MetricsCurrentRequest.Part
-		(*MetricsCurrentRequest)(nil), // 1: dc.v1.MetricsCurrentRequest
-		(*MetricsCurrentReply)(nil),   // 2: dc.v1.MetricsCurrentReply
-		(*MetricsSelectRequest)(nil),  // 3: dc.v1.MetricsSelectRequest
-		(*MetricsMatcher)(nil),        // 4: dc.v1.MetricsMatcher
-		(*MetricsSelectReply)(nil),    // 5: dc.v1.MetricsSelectReply
-		(*MetricsSeries)(nil),         // 6: dc.v1.MetricsSeries
-		(*MetricsAlertsRequest)(nil),  // 7: dc.v1.MetricsAlertsRequest
-		(*MetricsAlertsReply)(nil),    // 8: dc.v1.MetricsAlertsReply
-		(*MetricsAlert)(nil),          // 9: dc.v1.MetricsAlert
-		nil,                           // 10: dc.v1.MetricsSeries.LabelsEntry
-		(*Header)(nil),                // 11: dc.v1.Header
-		(*AlertingState)(nil),         // 12: dc.v1.AlertingState
-	}
-)
-
+var file_metrics_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_metrics_service_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_metrics_service_proto_goTypes = []any{
+	(MetricsCurrentRequest_Part)(0), // 0: dc.v1.MetricsCurrentRequest.Part
+	(*MetricsCurrentRequest)(nil),   // 1: dc.v1.MetricsCurrentRequest
+	(*MetricsCurrentReply)(nil),     // 2: dc.v1.MetricsCurrentReply
+	(*MetricsSelectRequest)(nil),    // 3: dc.v1.MetricsSelectRequest
+	(*MetricsMatcher)(nil),          // 4: dc.v1.MetricsMatcher
+	(*MetricsSelectReply)(nil),      // 5: dc.v1.MetricsSelectReply
+	(*MetricsSeries)(nil),           // 6: dc.v1.MetricsSeries
+	(*MetricsAlertsRequest)(nil),    // 7: dc.v1.MetricsAlertsRequest
+	(*MetricsAlertsReply)(nil),      // 8: dc.v1.MetricsAlertsReply
+	(*MetricsAlert)(nil),            // 9: dc.v1.MetricsAlert
+	nil,                             // 10: dc.v1.MetricsSeries.LabelsEntry
+	(*Header)(nil),                  // 11: dc.v1.Header
+	(*AlertingState)(nil),           // 12: dc.v1.AlertingState
+}
 var file_metrics_service_proto_depIdxs = []int32{
 	11, // 0: dc.v1.MetricsCurrentRequest.header:type_name -> dc.v1.Header
 	0,  // 1: dc.v1.MetricsCurrentRequest.part:type_name -> dc.v1.MetricsCurrentRequest.Part

@@ -52,9 +52,11 @@ func (s *Service) groupsOf(ctx context.Context, kind string, h *dcpb.Header, wan
 			"the meta group's leader is new, and has not heard from all nodes yet")
 	}
 	founders := slices.DeleteFunc(slices.Clone(v.nodes), func(n viewNode) bool { return !n.open() || n.full })
-	want = min(want, len(founders))
+	if kind != dc.KindData || len(founders) == 0 { // data groups are added by size too
+		want = min(want, len(founders))
+	}
 	for i := range want {
-		name, node := kind+"/"+strconv.Itoa(i), uint64(founders[i].id)
+		name, node := kind+"/"+strconv.Itoa(i), uint64(founders[i%len(founders)].id)
 		if slices.ContainsFunc(v.groups, func(g viewGroup) bool { return g.name == name }) {
 			continue
 		}

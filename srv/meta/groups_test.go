@@ -26,3 +26,25 @@ func TestANewLeaderDoesNotCountNodesForDataGroupsBeforeItHasHeardThem(t *testing
 		}
 	})
 }
+
+func TestOnlyDataGroupsMayOutnumberTheNodes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := startFleet(t, 2)
+		q := &dcpb.MetaGroupsRequest{Header: &dcpb.Header{Principal: &dcpb.Principal{Node: 1}}, Want: 3}
+		_, dataErr := dcpb.NewMetaClient(f.Local).DataGroups(t.Context(), q)
+		_, kvErr := dcpb.NewMetaClient(f.Local).KVGroups(t.Context(), q)
+		if err := errors.Join(dataErr, kvErr); err != nil {
+			t.Fatal(err)
+		}
+		f.watch(t.Context(), t, func(m *dcpb.MetaMap) bool {
+			counts := map[string]int{}
+			for _, g := range m.Groups {
+				counts[g.Kind]++
+			}
+			if counts[dc.KindData] != 3 || counts[dc.KindKV] != 2 {
+				t.Errorf("the groups are %v, want 3 for data and 2 for tables", counts)
+			}
+			return true
+		})
+	})
+}

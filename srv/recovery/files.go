@@ -132,14 +132,14 @@ func (p *Plan) holders(
 }
 
 // owner gives the group of an inode, or nil.
-func (f *files) owner(ino file.Ino) *group { return f.groups[f.layout.GroupOf(ino.Slot())] }
+func (f *files) owner(ino file.Ino) *group { return f.groups[f.layout.GroupOfInode(ino)] }
 
 // nameMissingTrees finds the tops of the trees in lost groups, which it adds to those groups, and in taken slots, which
 // it returns. They are known by the entries that other groups have for them.
 func (f *files) nameMissingTrees() (incomplete []string) {
 	missing := func(ino file.Ino) bool {
 		g := f.owner(ino)
-		return g != nil && (g.outcome == Lost || f.taken[ino.Slot()])
+		return g != nil && (g.outcome == Lost || f.taken[f.layout.SlotOf(ino)])
 	}
 	note := func(ino file.Ino, path string) {
 		if g := f.owner(ino); g.outcome == Lost {

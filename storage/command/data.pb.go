@@ -252,6 +252,7 @@ type DataCommand struct {
 	//	*DataCommand_Undelegate
 	//	*DataCommand_TrashUse
 	//	*DataCommand_RaiseFences
+	//	*DataCommand_Split
 	Op            isDataCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -715,6 +716,15 @@ func (x *DataCommand) GetRaiseFences() *DataRaiseFences {
 	return nil
 }
 
+func (x *DataCommand) GetSplit() *DataSplit {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Split); ok {
+			return x.Split
+		}
+	}
+	return nil
+}
+
 type isDataCommand_Op interface {
 	isDataCommand_Op()
 }
@@ -877,6 +887,10 @@ type DataCommand_RaiseFences struct {
 	RaiseFences *DataRaiseFences `protobuf:"bytes,66,opt,name=raise_fences,json=raiseFences,proto3,oneof"` // format 0.13
 }
 
+type DataCommand_Split struct {
+	Split *DataSplit `protobuf:"bytes,77,opt,name=split,proto3,oneof"` // format 0.14
+}
+
 func (*DataCommand_Make) isDataCommand_Op() {}
 
 func (*DataCommand_Link) isDataCommand_Op() {}
@@ -954,6 +968,8 @@ func (*DataCommand_Undelegate) isDataCommand_Op() {}
 func (*DataCommand_TrashUse) isDataCommand_Op() {}
 
 func (*DataCommand_RaiseFences) isDataCommand_Op() {}
+
+func (*DataCommand_Split) isDataCommand_Op() {}
 
 // DataSettings hold for a directory and the tree below it. A field that is not set is inherited.
 type DataSettings struct {
@@ -4830,6 +4846,7 @@ type DataShare struct {
 	Places        []*DataPlace           `protobuf:"bytes,6,rep,name=places,proto3" json:"places,omitempty"`      // of slots that have left, come, or tried to; in their order
 	Leaving       *DataLeave             `protobuf:"bytes,7,opt,name=leaving,proto3" json:"leaving,omitempty"`    // the last step of the slot that is leaving
 	Released      uint64                 `protobuf:"varint,8,opt,name=released,proto3" json:"released,omitempty"` // how many slots have left
+	Splits        []byte                 `protobuf:"bytes,9,opt,name=splits,proto3" json:"splits,omitempty"`      // format 0.14: file.Splits; complete for the slots that it has
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4918,6 +4935,13 @@ func (x *DataShare) GetReleased() uint64 {
 		return x.Released
 	}
 	return 0
+}
+
+func (x *DataShare) GetSplits() []byte {
+	if x != nil {
+		return x.Splits
+	}
+	return nil
 }
 
 // DataPlace says which group has a slot. Of two, that of the greater epoch is right.
@@ -5061,6 +5085,7 @@ type DataArrive struct {
 	Blocks        []*DataLocation        `protobuf:"bytes,6,rep,name=blocks,proto3" json:"blocks,omitempty"` // of the extents among the rows, and others that have been relocated
 	Seq           uint64                 `protobuf:"varint,7,opt,name=seq,proto3" json:"seq,omitempty"`      // the last inode sequence that from has given out
 	Fences        []*DataFence           `protobuf:"bytes,8,rep,name=fences,proto3" json:"fences,omitempty"`
+	Splits        []byte                 `protobuf:"bytes,9,opt,name=splits,proto3" json:"splits,omitempty"` // format 0.14: those that from knows, with the first rows
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5151,6 +5176,74 @@ func (x *DataArrive) GetFences() []*DataFence {
 	return nil
 }
 
+func (x *DataArrive) GetSplits() []byte {
+	if x != nil {
+		return x.Splits
+	}
+	return nil
+}
+
+// One step of a split: the oldest inodes of a slot go to another of the same group.
+type DataSplit struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Slot          uint32                 `protobuf:"varint,1,opt,name=slot,proto3" json:"slot,omitempty"`
+	Into          uint32                 `protobuf:"varint,2,opt,name=into,proto3" json:"into,omitempty"`     // the slot that an earlier step has made; 0 makes one
+	Weight        int64                  `protobuf:"varint,3,opt,name=weight,proto3" json:"weight,omitempty"` // the step ends when it has taken this file.Weight; in a result, what it took
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataSplit) Reset() {
+	*x = DataSplit{}
+	mi := &file_data_proto_msgTypes[60]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataSplit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataSplit) ProtoMessage() {}
+
+func (x *DataSplit) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[60]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataSplit.ProtoReflect.Descriptor instead.
+func (*DataSplit) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{60}
+}
+
+func (x *DataSplit) GetSlot() uint32 {
+	if x != nil {
+		return x.Slot
+	}
+	return 0
+}
+
+func (x *DataSplit) GetInto() uint32 {
+	if x != nil {
+		return x.Into
+	}
+	return 0
+}
+
+func (x *DataSplit) GetWeight() int64 {
+	if x != nil {
+		return x.Weight
+	}
+	return 0
+}
+
 type DataFence struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Lock          string                 `protobuf:"bytes,1,opt,name=lock,proto3" json:"lock,omitempty"`
@@ -5161,7 +5254,7 @@ type DataFence struct {
 
 func (x *DataFence) Reset() {
 	*x = DataFence{}
-	mi := &file_data_proto_msgTypes[60]
+	mi := &file_data_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5173,7 +5266,7 @@ func (x *DataFence) String() string {
 func (*DataFence) ProtoMessage() {}
 
 func (x *DataFence) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[60]
+	mi := &file_data_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5186,7 +5279,7 @@ func (x *DataFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFence.ProtoReflect.Descriptor instead.
 func (*DataFence) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{60}
+	return file_data_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DataFence) GetLock() string {
@@ -5224,13 +5317,14 @@ type DataResult struct {
 	Delegated     []uint64               `protobuf:"varint,29,rep,packed,name=delegated,proto3" json:"delegated,omitempty"`        // the inodes of a DataDelegate that the delegation has
 	Failure       string                 `protobuf:"bytes,30,opt,name=failure,proto3" json:"failure,omitempty"`                    // why a batch stopped early
 	Groups        uint32                 `protobuf:"varint,31,opt,name=groups,proto3" json:"groups,omitempty"`                     // of a DataTrashUse: how many data groups there are, as far as this one knows
+	Split         *DataSplit             `protobuf:"bytes,32,opt,name=split,proto3" json:"split,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataResult) Reset() {
 	*x = DataResult{}
-	mi := &file_data_proto_msgTypes[61]
+	mi := &file_data_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5242,7 +5336,7 @@ func (x *DataResult) String() string {
 func (*DataResult) ProtoMessage() {}
 
 func (x *DataResult) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[61]
+	mi := &file_data_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5255,7 +5349,7 @@ func (x *DataResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataResult.ProtoReflect.Descriptor instead.
 func (*DataResult) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{61}
+	return file_data_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DataResult) GetInode() *DataInode {
@@ -5384,6 +5478,13 @@ func (x *DataResult) GetGroups() uint32 {
 	return 0
 }
 
+func (x *DataResult) GetSplit() *DataSplit {
+	if x != nil {
+		return x.Split
+	}
+	return nil
+}
+
 // DataInode is the stored inode.
 type DataInode struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
@@ -5425,6 +5526,7 @@ type DataInode struct {
 	Reductions        uint32            `protobuf:"varint,41,opt,name=reductions,proto3" json:"reductions,omitempty"`                                       // format 0.14: file.Attr.Reductions
 	Settings          *DataSettings     `protobuf:"bytes,26,opt,name=settings,proto3" json:"settings,omitempty"`                                            // of a directory
 	Delegation        uint64            `protobuf:"fixed64,27,opt,name=delegation,proto3" json:"delegation,omitempty"`                                      // means nothing once that has ended
+	DelegatedSlot     uint32            `protobuf:"varint,28,opt,name=delegated_slot,json=delegatedSlot,proto3" json:"delegated_slot,omitempty"`            // format 0.14: its slot when it was delegated, if a split had changed that
 	Quotas            []*DataQuotaNames `protobuf:"bytes,70,rep,name=quotas,proto3" json:"quotas,omitempty"`                                                // that it counts towards
 	Recounting        []uint64          `protobuf:"varint,71,rep,packed,name=recounting,proto3" json:"recounting,omitempty"`                                // quotas that a directory has entered or left, and its entries not yet
 	QuotaReleased     int64             `protobuf:"varint,72,opt,name=quota_released,json=quotaReleased,proto3" json:"quota_released,omitempty"`            // bytes that stopped counting when it lost its last name
@@ -5438,7 +5540,7 @@ type DataInode struct {
 
 func (x *DataInode) Reset() {
 	*x = DataInode{}
-	mi := &file_data_proto_msgTypes[62]
+	mi := &file_data_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5450,7 +5552,7 @@ func (x *DataInode) String() string {
 func (*DataInode) ProtoMessage() {}
 
 func (x *DataInode) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[62]
+	mi := &file_data_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5463,7 +5565,7 @@ func (x *DataInode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataInode.ProtoReflect.Descriptor instead.
 func (*DataInode) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{62}
+	return file_data_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DataInode) GetIno() uint64 {
@@ -5725,6 +5827,13 @@ func (x *DataInode) GetDelegation() uint64 {
 	return 0
 }
 
+func (x *DataInode) GetDelegatedSlot() uint32 {
+	if x != nil {
+		return x.DelegatedSlot
+	}
+	return 0
+}
+
 func (x *DataInode) GetQuotas() []*DataQuotaNames {
 	if x != nil {
 		return x.Quotas
@@ -5788,7 +5897,7 @@ type DataDentry struct {
 
 func (x *DataDentry) Reset() {
 	*x = DataDentry{}
-	mi := &file_data_proto_msgTypes[63]
+	mi := &file_data_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5800,7 +5909,7 @@ func (x *DataDentry) String() string {
 func (*DataDentry) ProtoMessage() {}
 
 func (x *DataDentry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[63]
+	mi := &file_data_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5813,7 +5922,7 @@ func (x *DataDentry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDentry.ProtoReflect.Descriptor instead.
 func (*DataDentry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{63}
+	return file_data_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DataDentry) GetIno() uint64 {
@@ -5862,7 +5971,7 @@ type DataQuotaNames struct {
 
 func (x *DataQuotaNames) Reset() {
 	*x = DataQuotaNames{}
-	mi := &file_data_proto_msgTypes[64]
+	mi := &file_data_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5874,7 +5983,7 @@ func (x *DataQuotaNames) String() string {
 func (*DataQuotaNames) ProtoMessage() {}
 
 func (x *DataQuotaNames) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[64]
+	mi := &file_data_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5887,7 +5996,7 @@ func (x *DataQuotaNames) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataQuotaNames.ProtoReflect.Descriptor instead.
 func (*DataQuotaNames) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{64}
+	return file_data_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DataQuotaNames) GetDir() uint64 {
@@ -5921,7 +6030,7 @@ type DataQuotaCount struct {
 
 func (x *DataQuotaCount) Reset() {
 	*x = DataQuotaCount{}
-	mi := &file_data_proto_msgTypes[65]
+	mi := &file_data_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5933,7 +6042,7 @@ func (x *DataQuotaCount) String() string {
 func (*DataQuotaCount) ProtoMessage() {}
 
 func (x *DataQuotaCount) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[65]
+	mi := &file_data_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5946,7 +6055,7 @@ func (x *DataQuotaCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataQuotaCount.ProtoReflect.Descriptor instead.
 func (*DataQuotaCount) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{65}
+	return file_data_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DataQuotaCount) GetFiles() int64 {
@@ -6010,7 +6119,7 @@ type DataQuotaRepair struct {
 
 func (x *DataQuotaRepair) Reset() {
 	*x = DataQuotaRepair{}
-	mi := &file_data_proto_msgTypes[66]
+	mi := &file_data_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6022,7 +6131,7 @@ func (x *DataQuotaRepair) String() string {
 func (*DataQuotaRepair) ProtoMessage() {}
 
 func (x *DataQuotaRepair) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[66]
+	mi := &file_data_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6035,7 +6144,7 @@ func (x *DataQuotaRepair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataQuotaRepair.ProtoReflect.Descriptor instead.
 func (*DataQuotaRepair) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{66}
+	return file_data_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DataQuotaRepair) GetSlot() uint32 {
@@ -6074,7 +6183,7 @@ type DataRemoval struct {
 
 func (x *DataRemoval) Reset() {
 	*x = DataRemoval{}
-	mi := &file_data_proto_msgTypes[67]
+	mi := &file_data_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6086,7 +6195,7 @@ func (x *DataRemoval) String() string {
 func (*DataRemoval) ProtoMessage() {}
 
 func (x *DataRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[67]
+	mi := &file_data_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6099,7 +6208,7 @@ func (x *DataRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoval.ProtoReflect.Descriptor instead.
 func (*DataRemoval) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{67}
+	return file_data_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DataRemoval) GetCaller() *DataCaller {
@@ -6157,7 +6266,7 @@ type DataExtent struct {
 
 func (x *DataExtent) Reset() {
 	*x = DataExtent{}
-	mi := &file_data_proto_msgTypes[68]
+	mi := &file_data_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6169,7 +6278,7 @@ func (x *DataExtent) String() string {
 func (*DataExtent) ProtoMessage() {}
 
 func (x *DataExtent) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[68]
+	mi := &file_data_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6182,7 +6291,7 @@ func (x *DataExtent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataExtent.ProtoReflect.Descriptor instead.
 func (*DataExtent) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{68}
+	return file_data_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DataExtent) GetLen() int64 {
@@ -6232,7 +6341,7 @@ type DataBlock struct {
 
 func (x *DataBlock) Reset() {
 	*x = DataBlock{}
-	mi := &file_data_proto_msgTypes[69]
+	mi := &file_data_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6244,7 +6353,7 @@ func (x *DataBlock) String() string {
 func (*DataBlock) ProtoMessage() {}
 
 func (x *DataBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[69]
+	mi := &file_data_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6257,7 +6366,7 @@ func (x *DataBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBlock.ProtoReflect.Descriptor instead.
 func (*DataBlock) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{69}
+	return file_data_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DataBlock) GetRefs() uint32 {
@@ -6298,7 +6407,7 @@ type DataLocks struct {
 
 func (x *DataLocks) Reset() {
 	*x = DataLocks{}
-	mi := &file_data_proto_msgTypes[70]
+	mi := &file_data_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6310,7 +6419,7 @@ func (x *DataLocks) String() string {
 func (*DataLocks) ProtoMessage() {}
 
 func (x *DataLocks) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[70]
+	mi := &file_data_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6323,7 +6432,7 @@ func (x *DataLocks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocks.ProtoReflect.Descriptor instead.
 func (*DataLocks) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{70}
+	return file_data_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DataLocks) GetEpoch() uint64 {
@@ -6344,7 +6453,7 @@ type DataUsage struct {
 
 func (x *DataUsage) Reset() {
 	*x = DataUsage{}
-	mi := &file_data_proto_msgTypes[71]
+	mi := &file_data_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6356,7 +6465,7 @@ func (x *DataUsage) String() string {
 func (*DataUsage) ProtoMessage() {}
 
 func (x *DataUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[71]
+	mi := &file_data_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6369,7 +6478,7 @@ func (x *DataUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUsage.ProtoReflect.Descriptor instead.
 func (*DataUsage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{71}
+	return file_data_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DataUsage) GetInodes() int64 {
@@ -6403,7 +6512,7 @@ type DataRaiseFences struct {
 
 func (x *DataRaiseFences) Reset() {
 	*x = DataRaiseFences{}
-	mi := &file_data_proto_msgTypes[72]
+	mi := &file_data_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6415,7 +6524,7 @@ func (x *DataRaiseFences) String() string {
 func (*DataRaiseFences) ProtoMessage() {}
 
 func (x *DataRaiseFences) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[72]
+	mi := &file_data_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6428,7 +6537,7 @@ func (x *DataRaiseFences) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRaiseFences.ProtoReflect.Descriptor instead.
 func (*DataRaiseFences) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{72}
+	return file_data_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DataRaiseFences) GetFences() []*DataFence {
@@ -6443,7 +6552,7 @@ var File_data_proto protoreflect.FileDescriptor
 const file_data_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"data.proto\x12\rdc.command.v1\x1a\x12data_catalog.proto\"\x87\x14\n" +
+	"data.proto\x12\rdc.command.v1\x1a\x12data_catalog.proto\"\xb9\x14\n" +
 	"\vDataCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x121\n" +
 	"\x06caller\x18\x02 \x01(\v2\x19.dc.command.v1.DataCallerR\x06caller\x12\x10\n" +
@@ -6500,7 +6609,8 @@ const file_data_proto_rawDesc = "" +
 	"undelegate\x18g \x01(\v2\x1d.dc.command.v1.DataUndelegateH\x00R\n" +
 	"undelegate\x12:\n" +
 	"\ttrash_use\x18A \x01(\v2\x1b.dc.command.v1.DataTrashUseH\x00R\btrashUse\x12C\n" +
-	"\fraise_fences\x18B \x01(\v2\x1e.dc.command.v1.DataRaiseFencesH\x00R\vraiseFencesB\x04\n" +
+	"\fraise_fences\x18B \x01(\v2\x1e.dc.command.v1.DataRaiseFencesH\x00R\vraiseFences\x120\n" +
+	"\x05split\x18M \x01(\v2\x18.dc.command.v1.DataSplitH\x00R\x05splitB\x04\n" +
 	"\x02op\"\xda\x02\n" +
 	"\fDataSettings\x12!\n" +
 	"\twriteback\x18\x01 \x01(\bH\x00R\twriteback\x88\x01\x01\x12\x1f\n" +
@@ -6841,7 +6951,7 @@ const file_data_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x14\n" +
 	"\x05round\x18\x02 \x01(\x04R\x05round\"\x1f\n" +
 	"\vDataSettled\x12\x10\n" +
-	"\x03ids\x18\x01 \x03(\x06R\x03ids\"\x96\x02\n" +
+	"\x03ids\x18\x01 \x03(\x06R\x03ids\"\xae\x02\n" +
 	"\tDataShare\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x16\n" +
 	"\x06groups\x18\x02 \x01(\rR\x06groups\x12\x12\n" +
@@ -6850,7 +6960,8 @@ const file_data_proto_rawDesc = "" +
 	"\x05loans\x18\x05 \x03(\v2\x17.dc.command.v1.DataLoanR\x05loans\x120\n" +
 	"\x06places\x18\x06 \x03(\v2\x18.dc.command.v1.DataPlaceR\x06places\x122\n" +
 	"\aleaving\x18\a \x01(\v2\x18.dc.command.v1.DataLeaveR\aleaving\x12\x1a\n" +
-	"\breleased\x18\b \x01(\x04R\breleased\"K\n" +
+	"\breleased\x18\b \x01(\x04R\breleased\x12\x16\n" +
+	"\x06splits\x18\t \x01(\fR\x06splits\"K\n" +
 	"\tDataPlace\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\rR\x04slot\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\rR\x05group\x12\x14\n" +
@@ -6867,7 +6978,7 @@ const file_data_proto_rawDesc = "" +
 	"\vSTEP_FREEZE\x10\x02\x12\x10\n" +
 	"\fSTEP_RELEASE\x10\x03\x12\x0f\n" +
 	"\vSTEP_CANCEL\x10\x04\x12\f\n" +
-	"\bSTEP_END\x10\x05\"\xee\x02\n" +
+	"\bSTEP_END\x10\x05\"\x86\x03\n" +
 	"\n" +
 	"DataArrive\x122\n" +
 	"\x04step\x18\x01 \x01(\x0e2\x1e.dc.command.v1.DataArrive.StepR\x04step\x12\x12\n" +
@@ -6877,15 +6988,20 @@ const file_data_proto_rawDesc = "" +
 	"\x04rows\x18\x05 \x03(\v2\x16.dc.command.v1.DataRowR\x04rows\x123\n" +
 	"\x06blocks\x18\x06 \x03(\v2\x1b.dc.command.v1.DataLocationR\x06blocks\x12\x10\n" +
 	"\x03seq\x18\a \x01(\x04R\x03seq\x120\n" +
-	"\x06fences\x18\b \x03(\v2\x18.dc.command.v1.DataFenceR\x06fences\"I\n" +
+	"\x06fences\x18\b \x03(\v2\x18.dc.command.v1.DataFenceR\x06fences\x12\x16\n" +
+	"\x06splits\x18\t \x01(\fR\x06splits\"I\n" +
 	"\x04Step\x12\x14\n" +
 	"\x10STEP_UNSPECIFIED\x10\x00\x12\r\n" +
 	"\tSTEP_ROWS\x10\x01\x12\r\n" +
 	"\tSTEP_TAKE\x10\x02\x12\r\n" +
-	"\tSTEP_DROP\x10\x03\"5\n" +
+	"\tSTEP_DROP\x10\x03\"K\n" +
+	"\tDataSplit\x12\x12\n" +
+	"\x04slot\x18\x01 \x01(\rR\x04slot\x12\x12\n" +
+	"\x04into\x18\x02 \x01(\rR\x04into\x12\x16\n" +
+	"\x06weight\x18\x03 \x01(\x03R\x06weight\"5\n" +
 	"\tDataFence\x12\x12\n" +
 	"\x04lock\x18\x01 \x01(\tR\x04lock\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\x04R\x05token\"\xcc\x04\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\"\xfc\x04\n" +
 	"\n" +
 	"DataResult\x12.\n" +
 	"\x05inode\x18\x01 \x01(\v2\x18.dc.command.v1.DataInodeR\x05inode\x12\x18\n" +
@@ -6907,8 +7023,8 @@ const file_data_proto_rawDesc = "" +
 	"delegation\x12\x1c\n" +
 	"\tdelegated\x18\x1d \x03(\x04R\tdelegated\x12\x18\n" +
 	"\afailure\x18\x1e \x01(\tR\afailure\x12\x16\n" +
-	"\x06groups\x18\x1f \x01(\rR\x06groups\"\xe9\n" +
-	"\n" +
+	"\x06groups\x18\x1f \x01(\rR\x06groups\x12.\n" +
+	"\x05split\x18  \x01(\v2\x18.dc.command.v1.DataSplitR\x05split\"\x90\v\n" +
 	"\tDataInode\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x14\n" +
@@ -6958,7 +7074,8 @@ const file_data_proto_rawDesc = "" +
 	"\bsettings\x18\x1a \x01(\v2\x1b.dc.command.v1.DataSettingsR\bsettings\x12\x1e\n" +
 	"\n" +
 	"delegation\x18\x1b \x01(\x06R\n" +
-	"delegation\x125\n" +
+	"delegation\x12%\n" +
+	"\x0edelegated_slot\x18\x1c \x01(\rR\rdelegatedSlot\x125\n" +
 	"\x06quotas\x18F \x03(\v2\x1d.dc.command.v1.DataQuotaNamesR\x06quotas\x12\x1e\n" +
 	"\n" +
 	"recounting\x18G \x03(\x04R\n" +
@@ -7034,7 +7151,7 @@ func file_data_proto_rawDescGZIP() []byte {
 }
 
 var file_data_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
+var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 74)
 var file_data_proto_goTypes = []any{
 	(DataCloneTree_Step)(0),      // 0: dc.command.v1.DataCloneTree.Step
 	(DataLeave_Step)(0),          // 1: dc.command.v1.DataLeave.Step
@@ -7099,23 +7216,24 @@ var file_data_proto_goTypes = []any{
 	(*DataPlace)(nil),            // 60: dc.command.v1.DataPlace
 	(*DataLeave)(nil),            // 61: dc.command.v1.DataLeave
 	(*DataArrive)(nil),           // 62: dc.command.v1.DataArrive
-	(*DataFence)(nil),            // 63: dc.command.v1.DataFence
-	(*DataResult)(nil),           // 64: dc.command.v1.DataResult
-	(*DataInode)(nil),            // 65: dc.command.v1.DataInode
-	(*DataDentry)(nil),           // 66: dc.command.v1.DataDentry
-	(*DataQuotaNames)(nil),       // 67: dc.command.v1.DataQuotaNames
-	(*DataQuotaCount)(nil),       // 68: dc.command.v1.DataQuotaCount
-	(*DataQuotaRepair)(nil),      // 69: dc.command.v1.DataQuotaRepair
-	(*DataRemoval)(nil),          // 70: dc.command.v1.DataRemoval
-	(*DataExtent)(nil),           // 71: dc.command.v1.DataExtent
-	(*DataBlock)(nil),            // 72: dc.command.v1.DataBlock
-	(*DataLocks)(nil),            // 73: dc.command.v1.DataLocks
-	(*DataUsage)(nil),            // 74: dc.command.v1.DataUsage
-	(*DataRaiseFences)(nil),      // 75: dc.command.v1.DataRaiseFences
-	(*DataCatalogStep)(nil),      // 76: dc.command.v1.DataCatalogStep
-	(*DataSnapshotList)(nil),     // 77: dc.command.v1.DataSnapshotList
-	(*DataPin)(nil),              // 78: dc.command.v1.DataPin
-	(*DataDropVersions)(nil),     // 79: dc.command.v1.DataDropVersions
+	(*DataSplit)(nil),            // 63: dc.command.v1.DataSplit
+	(*DataFence)(nil),            // 64: dc.command.v1.DataFence
+	(*DataResult)(nil),           // 65: dc.command.v1.DataResult
+	(*DataInode)(nil),            // 66: dc.command.v1.DataInode
+	(*DataDentry)(nil),           // 67: dc.command.v1.DataDentry
+	(*DataQuotaNames)(nil),       // 68: dc.command.v1.DataQuotaNames
+	(*DataQuotaCount)(nil),       // 69: dc.command.v1.DataQuotaCount
+	(*DataQuotaRepair)(nil),      // 70: dc.command.v1.DataQuotaRepair
+	(*DataRemoval)(nil),          // 71: dc.command.v1.DataRemoval
+	(*DataExtent)(nil),           // 72: dc.command.v1.DataExtent
+	(*DataBlock)(nil),            // 73: dc.command.v1.DataBlock
+	(*DataLocks)(nil),            // 74: dc.command.v1.DataLocks
+	(*DataUsage)(nil),            // 75: dc.command.v1.DataUsage
+	(*DataRaiseFences)(nil),      // 76: dc.command.v1.DataRaiseFences
+	(*DataCatalogStep)(nil),      // 77: dc.command.v1.DataCatalogStep
+	(*DataSnapshotList)(nil),     // 78: dc.command.v1.DataSnapshotList
+	(*DataPin)(nil),              // 79: dc.command.v1.DataPin
+	(*DataDropVersions)(nil),     // 80: dc.command.v1.DataDropVersions
 }
 var file_data_proto_depIdxs = []int32{
 	16, // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
@@ -7150,72 +7268,74 @@ var file_data_proto_depIdxs = []int32{
 	24, // 29: dc.command.v1.DataCommand.expire:type_name -> dc.command.v1.DataExpire
 	7,  // 30: dc.command.v1.DataCommand.relayout:type_name -> dc.command.v1.DataRelayout
 	5,  // 31: dc.command.v1.DataCommand.configure:type_name -> dc.command.v1.DataConfigure
-	76, // 32: dc.command.v1.DataCommand.catalog_step:type_name -> dc.command.v1.DataCatalogStep
-	77, // 33: dc.command.v1.DataCommand.snapshot_list:type_name -> dc.command.v1.DataSnapshotList
-	78, // 34: dc.command.v1.DataCommand.pin:type_name -> dc.command.v1.DataPin
-	79, // 35: dc.command.v1.DataCommand.drop_versions:type_name -> dc.command.v1.DataDropVersions
+	77, // 32: dc.command.v1.DataCommand.catalog_step:type_name -> dc.command.v1.DataCatalogStep
+	78, // 33: dc.command.v1.DataCommand.snapshot_list:type_name -> dc.command.v1.DataSnapshotList
+	79, // 34: dc.command.v1.DataCommand.pin:type_name -> dc.command.v1.DataPin
+	80, // 35: dc.command.v1.DataCommand.drop_versions:type_name -> dc.command.v1.DataDropVersions
 	45, // 36: dc.command.v1.DataCommand.clone_tree:type_name -> dc.command.v1.DataCloneTree
 	12, // 37: dc.command.v1.DataCommand.delegate:type_name -> dc.command.v1.DataDelegate
 	13, // 38: dc.command.v1.DataCommand.batch:type_name -> dc.command.v1.DataBatch
 	14, // 39: dc.command.v1.DataCommand.undelegate:type_name -> dc.command.v1.DataUndelegate
 	23, // 40: dc.command.v1.DataCommand.trash_use:type_name -> dc.command.v1.DataTrashUse
-	75, // 41: dc.command.v1.DataCommand.raise_fences:type_name -> dc.command.v1.DataRaiseFences
-	4,  // 42: dc.command.v1.DataConfigure.settings:type_name -> dc.command.v1.DataSettings
-	10, // 43: dc.command.v1.DataDelegations.all:type_name -> dc.command.v1.DataDelegation
-	10, // 44: dc.command.v1.DataDelegate.to:type_name -> dc.command.v1.DataDelegation
-	3,  // 45: dc.command.v1.DataBatch.changes:type_name -> dc.command.v1.DataCommand
-	55, // 46: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
-	18, // 47: dc.command.v1.DataMake.fill:type_name -> dc.command.v1.DataFill
-	70, // 48: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
-	26, // 49: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
-	29, // 50: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
-	30, // 51: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
-	33, // 52: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
-	32, // 53: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
-	29, // 54: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
-	30, // 55: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
-	29, // 56: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
-	74, // 57: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
-	74, // 58: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
-	69, // 59: dc.command.v1.DataRepair.quota:type_name -> dc.command.v1.DataQuotaRepair
-	41, // 60: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
-	43, // 61: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
-	32, // 62: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
-	32, // 63: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
-	0,  // 64: dc.command.v1.DataCloneTree.step:type_name -> dc.command.v1.DataCloneTree.Step
-	46, // 65: dc.command.v1.DataCloneTree.entries:type_name -> dc.command.v1.DataCloneEntry
-	50, // 66: dc.command.v1.DataLockSession.held:type_name -> dc.command.v1.DataHeldLock
-	55, // 67: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
-	55, // 68: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
-	54, // 69: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
-	60, // 70: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
-	61, // 71: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
-	1,  // 72: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
-	2,  // 73: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
-	55, // 74: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
-	29, // 75: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
-	63, // 76: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
-	65, // 77: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
-	54, // 78: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
-	26, // 79: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
-	70, // 80: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
-	10, // 81: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
-	25, // 82: dc.command.v1.DataInode.open_entries:type_name -> dc.command.v1.DataOpenEntry
-	47, // 83: dc.command.v1.DataInode.cloning:type_name -> dc.command.v1.DataCloneCursor
-	6,  // 84: dc.command.v1.DataInode.layout:type_name -> dc.command.v1.DataLayout
-	4,  // 85: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
-	67, // 86: dc.command.v1.DataInode.quotas:type_name -> dc.command.v1.DataQuotaNames
-	16, // 87: dc.command.v1.DataDentry.remover:type_name -> dc.command.v1.DataCaller
-	68, // 88: dc.command.v1.DataQuotaRepair.was:type_name -> dc.command.v1.DataQuotaCount
-	68, // 89: dc.command.v1.DataQuotaRepair.is:type_name -> dc.command.v1.DataQuotaCount
-	16, // 90: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
-	9,  // 91: dc.command.v1.DataBlock.layouts:type_name -> dc.command.v1.DataLayoutRefs
-	63, // 92: dc.command.v1.DataRaiseFences.fences:type_name -> dc.command.v1.DataFence
-	93, // [93:93] is the sub-list for method output_type
-	93, // [93:93] is the sub-list for method input_type
-	93, // [93:93] is the sub-list for extension type_name
-	93, // [93:93] is the sub-list for extension extendee
-	0,  // [0:93] is the sub-list for field type_name
+	76, // 41: dc.command.v1.DataCommand.raise_fences:type_name -> dc.command.v1.DataRaiseFences
+	63, // 42: dc.command.v1.DataCommand.split:type_name -> dc.command.v1.DataSplit
+	4,  // 43: dc.command.v1.DataConfigure.settings:type_name -> dc.command.v1.DataSettings
+	10, // 44: dc.command.v1.DataDelegations.all:type_name -> dc.command.v1.DataDelegation
+	10, // 45: dc.command.v1.DataDelegate.to:type_name -> dc.command.v1.DataDelegation
+	3,  // 46: dc.command.v1.DataBatch.changes:type_name -> dc.command.v1.DataCommand
+	55, // 47: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
+	18, // 48: dc.command.v1.DataMake.fill:type_name -> dc.command.v1.DataFill
+	71, // 49: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
+	26, // 50: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
+	29, // 51: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
+	30, // 52: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
+	33, // 53: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
+	32, // 54: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
+	29, // 55: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
+	30, // 56: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
+	29, // 57: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
+	75, // 58: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
+	75, // 59: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
+	70, // 60: dc.command.v1.DataRepair.quota:type_name -> dc.command.v1.DataQuotaRepair
+	41, // 61: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
+	43, // 62: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
+	32, // 63: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
+	32, // 64: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
+	0,  // 65: dc.command.v1.DataCloneTree.step:type_name -> dc.command.v1.DataCloneTree.Step
+	46, // 66: dc.command.v1.DataCloneTree.entries:type_name -> dc.command.v1.DataCloneEntry
+	50, // 67: dc.command.v1.DataLockSession.held:type_name -> dc.command.v1.DataHeldLock
+	55, // 68: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
+	55, // 69: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
+	54, // 70: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
+	60, // 71: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
+	61, // 72: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
+	1,  // 73: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
+	2,  // 74: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
+	55, // 75: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
+	29, // 76: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
+	64, // 77: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
+	66, // 78: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
+	54, // 79: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
+	26, // 80: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
+	71, // 81: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
+	10, // 82: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
+	63, // 83: dc.command.v1.DataResult.split:type_name -> dc.command.v1.DataSplit
+	25, // 84: dc.command.v1.DataInode.open_entries:type_name -> dc.command.v1.DataOpenEntry
+	47, // 85: dc.command.v1.DataInode.cloning:type_name -> dc.command.v1.DataCloneCursor
+	6,  // 86: dc.command.v1.DataInode.layout:type_name -> dc.command.v1.DataLayout
+	4,  // 87: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
+	68, // 88: dc.command.v1.DataInode.quotas:type_name -> dc.command.v1.DataQuotaNames
+	16, // 89: dc.command.v1.DataDentry.remover:type_name -> dc.command.v1.DataCaller
+	69, // 90: dc.command.v1.DataQuotaRepair.was:type_name -> dc.command.v1.DataQuotaCount
+	69, // 91: dc.command.v1.DataQuotaRepair.is:type_name -> dc.command.v1.DataQuotaCount
+	16, // 92: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
+	9,  // 93: dc.command.v1.DataBlock.layouts:type_name -> dc.command.v1.DataLayoutRefs
+	64, // 94: dc.command.v1.DataRaiseFences.fences:type_name -> dc.command.v1.DataFence
+	95, // [95:95] is the sub-list for method output_type
+	95, // [95:95] is the sub-list for method input_type
+	95, // [95:95] is the sub-list for extension type_name
+	95, // [95:95] is the sub-list for extension extendee
+	0,  // [0:95] is the sub-list for field type_name
 }
 
 func init() { file_data_proto_init() }
@@ -7264,20 +7384,21 @@ func file_data_proto_init() {
 		(*DataCommand_Undelegate)(nil),
 		(*DataCommand_TrashUse)(nil),
 		(*DataCommand_RaiseFences)(nil),
+		(*DataCommand_Split)(nil),
 	}
 	file_data_proto_msgTypes[1].OneofWrappers = []any{}
 	file_data_proto_msgTypes[14].OneofWrappers = []any{}
 	file_data_proto_msgTypes[25].OneofWrappers = []any{}
 	file_data_proto_msgTypes[30].OneofWrappers = []any{}
 	file_data_proto_msgTypes[50].OneofWrappers = []any{}
-	file_data_proto_msgTypes[62].OneofWrappers = []any{}
+	file_data_proto_msgTypes[63].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_proto_rawDesc), len(file_data_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   73,
+			NumMessages:   74,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

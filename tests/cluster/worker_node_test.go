@@ -31,7 +31,7 @@ func init() {
 	everyMethod(rows, socketOnly, "dc.cut.v1.Backup", "Take", "Rows", "Blocks", "ReadBlock", "Files", "SetLast",
 		"Last", "Writers", "WritePacks")
 	everyMethod(rows, socketOnly, "dc.v1.Admin", "Status", "Token", "Drain", "MoveGroup", "CompareGroup", "Remove",
-		"DataStatus", "DataCheck", "DataGroups", "DataMove", "DataPlanner", "Replicas")
+		"DataStatus", "DataCheck", "DataGroups", "DataMove", "DataSplit", "DataPlanner", "Replicas")
 	everyMethod(rows, socketOnly, "dc.v1.Disks", "List", "Change")
 	everyMethod(rows, closed, "dc.restore.v1.Leader", "Walk", "Adopt", "End")
 	everyMethod(rows, socketOnly, "dc.restore.v1.Blocks", "Space", "Walk", "Put", "End")

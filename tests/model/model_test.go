@@ -172,6 +172,9 @@ func (o *operator) move(ctx context.Context, node int, whole []*dcpb.AdminGroup,
 			table, key := pick(r, movedTables...), pick(r, splitKeys...)
 			listing, _ := o.Dcctl(node, "data", "slots")
 			slot := pick(r, append(slotNumber.FindAllString(listing, -1), "0")...)
+			if r.IntN(2) == 0 {
+				slot = o.split(node, slot, 1+r.IntN(4))
+			}
 			commands = append(commands,
 				fmt.Sprintf("data move --timeout 30s %s data/%d", slot, r.IntN(daemons.Nodes)),
 				fmt.Sprintf("data move --timeout 30s %s data/%d", slot, r.IntN(daemons.Nodes)),
@@ -185,6 +188,17 @@ func (o *operator) move(ctx context.Context, node int, whole []*dcpb.AdminGroup,
 		outcome, _, _ := strings.Cut(fmt.Sprint(err), "\n")
 		o.T.Logf("%s   dcctl %s: %s", time.Now().Format(timeFormat), command, outcome)
 	}
+}
+
+// split returns a new slot with some files of another, or that slot if it cannot be split now.
+func (o *operator) split(node int, slot string, files int) string {
+	out, err := o.Dcctl(node, "data", "split", "--timeout", "5s", slot, fmt.Sprint(files))
+	if err != nil {
+		return slot
+	}
+	made := strings.TrimSpace(out)
+	o.T.Logf("%s   dcctl data split %s %d: %s", time.Now().Format(timeFormat), slot, files, made)
+	return made
 }
 
 var (

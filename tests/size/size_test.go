@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -35,6 +36,7 @@ func TestLargeClusterLosesNothing(t *testing.T) {
 	c.step("lose a disk of n2", func() { loseDisk(c, 2) })
 	c.step("replace n3 by n4", func() { replaceNode(c, 3, 4) })
 	c.step("gain n5", func() { gainNode(c, 5) })
+	c.step("move the oldest files to a new group", func() { moveOldest(c, *files/20) })
 	for _, w := range writers {
 		w.stop()
 		t.Logf("n%d: %d writes were acknowledged, %d failed, and the longest took %v",
@@ -99,6 +101,16 @@ func gainNode(c *cluster, node int) {
 		}
 		return fmt.Errorf("the status is %v", status)
 	})
+	c.awaitGroups()
+	c.awaitBlocks()
+}
+
+// moveOldest splits files off slot 0 and moves them. Both groups then refer to the blocks of the cloned tree.
+func moveOldest(c *cluster, files int) {
+	c.mustDcctl(1, "data", "planner", "off") // or it would even out the groups during the checks
+	c.mustDcctl(1, "data", "spread", "--groups", "2")
+	slot := strings.TrimSpace(c.mustDcctl(1, "data", "split", "0", fmt.Sprint(files)))
+	c.mustDcctl(1, "data", "move", slot, "data/1")
 	c.awaitGroups()
 	c.awaitBlocks()
 }

@@ -64,6 +64,7 @@ func TestUpgradeGoBackAndFinalizeUnderLoad(t *testing.T) {
 	c.output(oldVersion, "node", "restart", "--rolling")
 	c.awaitHealth(newVersion, newVersion, newVersion)
 	c.checkNotFinalized()
+	c.refused("dcctl upgrade finalize", "data", "split", "0", "20")
 	c.output(newVersion, "upgrade", "finalize")
 	c.checkFormat(`{"format_version":"0.14.0","finalized":true,`)
 	run(t, first.mount(), "sh", "-c", membersJob)
@@ -83,6 +84,10 @@ func TestUpgradeGoBackAndFinalizeUnderLoad(t *testing.T) {
 	c.awaitHealth(newVersion, newVersion, newVersion)
 	l.goesOn()
 	l.stopWriters()
+
+	t.Log("the oldest files, which the release has written, move to a new group")
+	c.output(newVersion, "data", "spread", "--groups", "2")
+	c.output(newVersion, "data", "move", strings.TrimSpace(c.output(newVersion, "data", "split", "0", "20")), "data/1")
 	l.verify()
 	alarm := regexp.MustCompile(`(?m)^.*(ROLLED BACK|REPLICA IS WRONG|panic:|fatal error|damaged).*$`)
 	for _, m := range c.nodes {

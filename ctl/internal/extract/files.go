@@ -77,7 +77,7 @@ func (s *Source) newTree(from string) *tree {
 func (t *tree) loadContent(ctx context.Context, inodes []file.Ino) ([]*shard, error) {
 	needed := map[int]bool{}
 	for _, ino := range inodes {
-		needed[t.layout.GroupOf(ino.Slot())] = true
+		needed[t.layout.GroupOfInode(ino)] = true
 	}
 	groups := t.groups(func(g backup.Group) bool { return g.Kind == dc.KindData && needed[groupNumber(g)] })
 	return t.load(ctx, "reading inodes", groups, machineRows(func(key []byte) bool {
@@ -143,7 +143,7 @@ func (t *tree) viewSettled(shards []*shard, read func() error) error {
 
 // reader gives the group that has an inode.
 func (t *tree) reader(ino file.Ino) (storage.Reader, error) {
-	if rd := t.readers[t.layout.GroupOf(ino.Slot())]; rd != nil {
+	if rd := t.readers[t.layout.GroupOfInode(ino)]; rd != nil {
 		return rd, nil
 	}
 	return nil, t.inconsistent("it lacks the group of inode %d", uint64(ino))

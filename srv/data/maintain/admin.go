@@ -234,3 +234,12 @@ func sendInParts(out grpc.ServerStreamingServer[dcpb.AdminDataCheckReply], last 
 	}
 	return out.Send(last)
 }
+
+// DataSplit splits a slot, and reports its progress.
+func (a *admin) DataSplit(req *dcpb.DataSplitRequest, stream dcpb.Admin_DataSplitServer) error {
+	ctx := dc.WithPrincipal(stream.Context(), dc.System(a.n.ID))
+	_, err := a.n.Files.Split(ctx, int(req.Slot), req.Weight, func(into int, got int64) {
+		_ = stream.Send(&dcpb.DataSplitReply{Slot: uint32(into), Weight: got}) // a broken stream ends ctx
+	})
+	return err
+}

@@ -204,7 +204,7 @@ func (c *Cache) acquire(ctx context.Context, ino file.Ino, ahead bool) bool {
 func (c *Cache) prepare(q *dcpb.DataDelegateRequest, ino file.Ino, ahead bool) (_ *delegation, again bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	s, group := c.session, c.GroupOf(ino.Slot())
+	s, group := c.session, c.GroupOfInode(ino)
 	if c.stopped || c.free-c.spent < minFreeBytes {
 		return nil, false
 	}

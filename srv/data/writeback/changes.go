@@ -37,7 +37,7 @@ func (c *Cache) change(ctx context.Context, e *entry) (answered bool, err error)
 			if answered {
 				return true, err
 			}
-			near := e.Lacks != 0 && c.GroupOf(e.Lacks.Slot()) == c.GroupOf(e.inos[0].Slot())
+			near := e.Lacks != 0 && c.GroupOfInode(e.Lacks) == c.GroupOfInode(e.inos[0])
 			if !near || !isTree(c.treeOf(ctx, e.Lacks)) || !c.acquire(ctx, e.Lacks, e.change.GetMake() == nil) {
 				break
 			}

@@ -275,3 +275,24 @@ func TestNothingIsDeferredWithoutARecord(t *testing.T) {
 		t.Error("a change was deferred")
 	}
 }
+
+// The node and the group must choose the same numbers, although only the group hears of the split.
+func TestADelegatedDirectoryIsSplitOffAndMoves(t *testing.T) {
+	x := newTree(t, datatest.Groups(2))
+	made := x.hold(x.top)
+	slot, err := x.Client(1).Split(t.Context(), int(x.top.Slot()), 1, nil)
+	x.check(err)
+	inos := map[string]file.Ino{"split": x.make(x.top, "split", file.Dir)}
+	x.check(x.Client(1).Move(t.Context(), slot, 1-x.files.GroupOf(x.top.Slot())))
+	made += x.hold(x.top)
+	inos["moved"] = x.make(x.top, "moved", file.Dir)
+	x.wantEntries(x.top, made+len(inos))
+	for name, want := range inos {
+		if got, err := x.Client(3).Lookup(as(t, 3, 1000), x.top, name); err != nil || got.Ino != want {
+			t.Errorf("%s is %s, want %s: %v", name, got.Ino, want, err)
+		}
+	}
+	if got := int(inos["moved"].Slot()); got != slot {
+		t.Errorf("a new directory is in slot %d, want %d", got, slot)
+	}
+}

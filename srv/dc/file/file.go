@@ -22,10 +22,10 @@ const JobsDir = ".dc-jobs"
 // SeqBits is how many bits of an inode number are its sequence.
 const SeqBits = 52
 
-// Slot is the part of the namespace that i was allocated in.
-func (i Ino) Slot() uint16 { return uint16(i >> SeqBits) }
+// Slot is the part of the namespace that i was allocated in. [Splits.SlotOf] tells which one it belongs to now.
+func (i Ino) Slot() uint16 { return uint16(i>>SeqBits) + uint16(i>>usedSeqBits)*Slots }
 
-// Slots is how many slots there are below 1<<63.
+// Slots is how many slots there are before any is split.
 const Slots = 1 << (63 - SeqBits)
 
 // MaxGroups is over how many groups the slots can be spread. The groups are data/0, data/1 and so on, and are known by these numbers.
@@ -49,6 +49,9 @@ const (
 	BusyGroup  = 1000
 	LargeGroup = 100_000
 )
+
+// GroupWeight is the [Weight] of files for which the planner adds a group.
+const GroupWeight = 16_000_000
 
 // Bounds of changes across groups.
 const (

@@ -9,14 +9,13 @@
 package restorepb
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	dcpb "missingos/srv/dcpb"
 	command "missingos/storage/command"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -1339,39 +1338,36 @@ func file_restore_proto_rawDescGZIP() []byte {
 	return file_restore_proto_rawDescData
 }
 
-var (
-	file_restore_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-	file_restore_proto_msgTypes  = make([]protoimpl.MessageInfo, 19)
-	file_restore_proto_goTypes   = []any{
-		WalkRequest_Action(0),              // 0: dc.restore.v1.WalkRequest.Action
-		(*Empty)(nil),                      // 1: dc.restore.v1.Empty
-		(*Notes)(nil),                      // 2: dc.restore.v1.Notes
-		(*Staged)(nil),                     // 3: dc.restore.v1.Staged
-		(*BeginRequest)(nil),               // 4: dc.restore.v1.BeginRequest
-		(*Row)(nil),                        // 5: dc.restore.v1.Row
-		(*AddRowsRequest)(nil),             // 6: dc.restore.v1.AddRowsRequest
-		(*AddRowsReply)(nil),               // 7: dc.restore.v1.AddRowsReply
-		(*AddMessagesRequest)(nil),         // 8: dc.restore.v1.AddMessagesRequest
-		(*AddGroupRequest)(nil),            // 9: dc.restore.v1.AddGroupRequest
-		(*ConfigureRequest)(nil),           // 10: dc.restore.v1.ConfigureRequest
-		(*IndexesReply)(nil),               // 11: dc.restore.v1.IndexesReply
-		(*PublishRequest)(nil),             // 12: dc.restore.v1.PublishRequest
-		(*SpaceReply)(nil),                 // 13: dc.restore.v1.SpaceReply
-		(*WalkRequest)(nil),                // 14: dc.restore.v1.WalkRequest
-		(*Block)(nil),                      // 15: dc.restore.v1.Block
-		(*WalkReply)(nil),                  // 16: dc.restore.v1.WalkReply
-		(*BlockPiece)(nil),                 // 17: dc.restore.v1.BlockPiece
-		(*AdoptRequest)(nil),               // 18: dc.restore.v1.AdoptRequest
-		(*EndRequest)(nil),                 // 19: dc.restore.v1.EndRequest
-		(*command.KVTable)(nil),            // 20: dc.command.v1.KVTable
-		(*command.TopicSettings)(nil),      // 21: dc.command.v1.TopicSettings
-		(*command.KVRow)(nil),              // 22: dc.command.v1.KVRow
-		(*command.TopicGroupSettings)(nil), // 23: dc.command.v1.TopicGroupSettings
-		(*command.TopicOffset)(nil),        // 24: dc.command.v1.TopicOffset
-		(*dcpb.Header)(nil),                // 25: dc.v1.Header
-	}
-)
-
+var file_restore_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_restore_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_restore_proto_goTypes = []any{
+	(WalkRequest_Action)(0),            // 0: dc.restore.v1.WalkRequest.Action
+	(*Empty)(nil),                      // 1: dc.restore.v1.Empty
+	(*Notes)(nil),                      // 2: dc.restore.v1.Notes
+	(*Staged)(nil),                     // 3: dc.restore.v1.Staged
+	(*BeginRequest)(nil),               // 4: dc.restore.v1.BeginRequest
+	(*Row)(nil),                        // 5: dc.restore.v1.Row
+	(*AddRowsRequest)(nil),             // 6: dc.restore.v1.AddRowsRequest
+	(*AddRowsReply)(nil),               // 7: dc.restore.v1.AddRowsReply
+	(*AddMessagesRequest)(nil),         // 8: dc.restore.v1.AddMessagesRequest
+	(*AddGroupRequest)(nil),            // 9: dc.restore.v1.AddGroupRequest
+	(*ConfigureRequest)(nil),           // 10: dc.restore.v1.ConfigureRequest
+	(*IndexesReply)(nil),               // 11: dc.restore.v1.IndexesReply
+	(*PublishRequest)(nil),             // 12: dc.restore.v1.PublishRequest
+	(*SpaceReply)(nil),                 // 13: dc.restore.v1.SpaceReply
+	(*WalkRequest)(nil),                // 14: dc.restore.v1.WalkRequest
+	(*Block)(nil),                      // 15: dc.restore.v1.Block
+	(*WalkReply)(nil),                  // 16: dc.restore.v1.WalkReply
+	(*BlockPiece)(nil),                 // 17: dc.restore.v1.BlockPiece
+	(*AdoptRequest)(nil),               // 18: dc.restore.v1.AdoptRequest
+	(*EndRequest)(nil),                 // 19: dc.restore.v1.EndRequest
+	(*command.KVTable)(nil),            // 20: dc.command.v1.KVTable
+	(*command.TopicSettings)(nil),      // 21: dc.command.v1.TopicSettings
+	(*command.KVRow)(nil),              // 22: dc.command.v1.KVRow
+	(*command.TopicGroupSettings)(nil), // 23: dc.command.v1.TopicGroupSettings
+	(*command.TopicOffset)(nil),        // 24: dc.command.v1.TopicOffset
+	(*dcpb.Header)(nil),                // 25: dc.v1.Header
+}
 var file_restore_proto_depIdxs = []int32{
 	20, // 0: dc.restore.v1.BeginRequest.table:type_name -> dc.command.v1.KVTable
 	21, // 1: dc.restore.v1.BeginRequest.topic:type_name -> dc.command.v1.TopicSettings

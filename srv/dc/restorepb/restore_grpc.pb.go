@@ -10,7 +10,6 @@ package restorepb
 
 import (
 	context "context"
-
 	grpc "google.golang.org/grpc"
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"
@@ -171,31 +170,24 @@ type UnimplementedStagingServer struct{}
 func (UnimplementedStagingServer) Begin(context.Context, *BeginRequest) (*Staged, error) {
 	return nil, status.Error(codes.Unimplemented, "method Begin not implemented")
 }
-
 func (UnimplementedStagingServer) AddRows(context.Context, *AddRowsRequest) (*AddRowsReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method AddRows not implemented")
 }
-
 func (UnimplementedStagingServer) AddMessages(context.Context, *AddMessagesRequest) (*Empty, error) {
 	return nil, status.Error(codes.Unimplemented, "method AddMessages not implemented")
 }
-
 func (UnimplementedStagingServer) AddGroup(context.Context, *AddGroupRequest) (*Notes, error) {
 	return nil, status.Error(codes.Unimplemented, "method AddGroup not implemented")
 }
-
 func (UnimplementedStagingServer) Configure(context.Context, *ConfigureRequest) (*Notes, error) {
 	return nil, status.Error(codes.Unimplemented, "method Configure not implemented")
 }
-
 func (UnimplementedStagingServer) Indexes(context.Context, *Staged) (*IndexesReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Indexes not implemented")
 }
-
 func (UnimplementedStagingServer) Publish(context.Context, *PublishRequest) (*Empty, error) {
 	return nil, status.Error(codes.Unimplemented, "method Publish not implemented")
 }
-
 func (UnimplementedStagingServer) Abandon(context.Context, *Staged) (*Empty, error) {
 	return nil, status.Error(codes.Unimplemented, "method Abandon not implemented")
 }
@@ -507,15 +499,12 @@ type UnimplementedBlocksServer struct{}
 func (UnimplementedBlocksServer) Space(context.Context, *Empty) (*SpaceReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Space not implemented")
 }
-
 func (UnimplementedBlocksServer) Walk(context.Context, *WalkRequest) (*WalkReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Walk not implemented")
 }
-
 func (UnimplementedBlocksServer) Put(grpc.ClientStreamingServer[BlockPiece, Empty]) error {
 	return status.Error(codes.Unimplemented, "method Put not implemented")
 }
-
 func (UnimplementedBlocksServer) End(context.Context, *Empty) (*Empty, error) {
 	return nil, status.Error(codes.Unimplemented, "method End not implemented")
 }
@@ -710,11 +699,9 @@ type UnimplementedLeaderServer struct{}
 func (UnimplementedLeaderServer) Walk(context.Context, *WalkRequest) (*WalkReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Walk not implemented")
 }
-
 func (UnimplementedLeaderServer) Adopt(context.Context, *AdoptRequest) (*Empty, error) {
 	return nil, status.Error(codes.Unimplemented, "method Adopt not implemented")
 }
-
 func (UnimplementedLeaderServer) End(context.Context, *EndRequest) (*Empty, error) {
 	return nil, status.Error(codes.Unimplemented, "method End not implemented")
 }

@@ -56,7 +56,7 @@ func New(layout data.Layout, groups map[int]storage.Reader) *Namer {
 
 // reader gives the group of an inode as a view shows it, or nil.
 func (n *Namer) reader(v *view, ino file.Ino) storage.Reader {
-	number := n.layout.GroupOf(ino.Slot())
+	number := n.layout.GroupOfInode(ino)
 	rd, known := v.readers[number]
 	if !known && n.groups[number] != nil {
 		if then, err := data.AsOf(n.groups[number], v.id); err == nil {
@@ -112,7 +112,7 @@ func (n *Namer) Damaged(group int, lost map[file.BlockID]bool) (all []File) {
 	inos := maps.Collect(data.BytesIn(n.groups[group], lost))
 	maps.Insert(inos, data.KeptBytesIn(n.groups[group], lost))
 	for _, ino := range slices.Sorted(maps.Keys(inos)) {
-		if n.layout.GroupOf(ino.Slot()) != group {
+		if n.layout.GroupOfInode(ino) != group {
 			continue
 		}
 		for _, v := range n.views {

@@ -77,7 +77,7 @@ func (p *ChangePath) Extend(dirs []*command.DataInode) {
 // Lineage returns dir and some directories above it, as far as the group has them. Unlike [Ancestors] it ends at a
 // trash and at the top of a tree that is being removed.
 func Lineage(rd storage.Reader, dir file.Ino) (all []*command.DataInode) {
-	for share := LoadShare(rd); dir != 0 && len(all) < lineagePage && share.Has(dir.Slot()); {
+	for share := LoadShare(rd); dir != 0 && len(all) < lineagePage && share.Owns(dir); {
 		in, ok := loadInode(rd, dir)
 		if !ok {
 			break

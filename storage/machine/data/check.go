@@ -77,7 +77,7 @@ func CheckInodes(rd storage.Reader, from file.Ino, limit int) (next file.Ino, n 
 		page = append(page, in)
 	}
 	for _, in := range page {
-		if c.share.Has(inoOf(in).Slot()) {
+		if c.share.Owns(inoOf(in)) {
 			c.names(in)
 			c.content(in)
 			c.quotas(in)
@@ -182,7 +182,7 @@ func (c *checker) fileNames(in *command.DataInode) {
 }
 
 func (c *checker) named(in *command.DataInode, l link) {
-	if !c.share.Has(l.dir.Slot()) {
+	if !c.share.Owns(l.dir) {
 		name := &command.DataName{Dir: uint64(l.dir), Name: l.name, Ino: in.Ino, Type: in.Mode & file.TypeMask}
 		c.doubt(Half{Name: name, Entry: true}, inoOf(in).String(), "%s, of another group, has no entry %q for it", l.dir, l.name)
 	} else if !l.names(c.rd, in) {
@@ -254,7 +254,7 @@ func CheckEntries(rd storage.Reader, from []byte, limit int) (next []byte, n int
 	}
 	share := LoadShare(rd)
 	for _, r := range page {
-		if share.Has(inoIn(r.key).Slot()) {
+		if share.Owns(inoIn(r.key)) {
 			found = append(found, checkEntry(rd, share, link{inoIn(r.key), r.key[prefixBytes+8:]}, r.d)...)
 		}
 	}
@@ -269,7 +269,7 @@ func checkEntry(rd storage.Reader, share Share, l link, d *command.DataDentry) [
 	where, ino := fmt.Sprintf("%s, %q", l.dir, l.name), file.Ino(d.Ino)
 	in, ok := loadInode(ownRows{rd, share}, ino)
 	switch {
-	case !share.Has(ino.Slot()):
+	case !share.Owns(ino):
 		name := &command.DataName{Dir: uint64(l.dir), Name: l.name, Ino: d.Ino, Type: d.Type}
 		c.doubt(Half{Name: name}, where, "%s, of another group, is not there or does not count it among its names", ino)
 	case !ok:
@@ -342,7 +342,7 @@ func (c *checker) usage() {
 // lastSeq gives the highest sequence number among the inodes.
 func lastSeq(rd storage.Reader) (last uint64) {
 	for _, ino := range lastOfSlots(rd) {
-		last = max(last, uint64(ino)&(1<<file.SeqBits-1))
+		last = max(last, ino.Seq())
 	}
 	return last
 }
@@ -358,7 +358,7 @@ func lastOfSlots(rd storage.Reader) (all []file.Ino) {
 			break
 		}
 		if n < len(all) {
-			span.End = slotSpan(kindInode, all[n].Slot()).Start
+			span.End = inodeKey(file.FirstIno(all[n].Slot()))
 		}
 	}
 	return all

@@ -34,8 +34,8 @@ func (o *operation) clone(c *command.DataClone) (*command.DataResult, error) {
 		return nil, dc.Errorf(dc.Invalid, op, inoOf(to).String(), "%d bytes from %d to %d", c.Len, c.FromOff, c.ToOff)
 	case c.ToOff > file.MaxFileBytes-max(n, 0):
 		return nil, dc.Errorf(dc.TooLarge, op, inoOf(to).String(), "offset %d is beyond the limit of %d for a file", c.ToOff, int64(file.MaxFileBytes))
-	case inoOf(from).Slot() != inoOf(to).Slot():
-		return nil, dc.Errorf(dc.Unsupported, op, inoOf(to).String(), "the files are kept apart")
+	case o.share.SlotOf(inoOf(from)) != o.share.SlotOf(inoOf(to)):
+		return nil, keptApart(inoOf(to))
 	}
 	var extents []extent
 	if n > 0 && from.Extents > 0 {
@@ -83,4 +83,9 @@ func inlineFrom(in *command.DataInode, extents []extent, off int64) int64 {
 		return math.MaxInt64
 	}
 	return at
+}
+
+// keptApart is the refusal of a clone between two slots.
+func keptApart(to file.Ino) error {
+	return dc.Errorf(dc.Unsupported, "clone", to.String(), "the files are kept apart")
 }

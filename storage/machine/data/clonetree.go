@@ -106,7 +106,7 @@ func (x *cloner) copyEntry(from *command.DataInode, e *command.DataCloneEntry) (
 
 // loadCopy loads an earlier copy that can be continued or linked. Workers send these commands, so it trusts nothing.
 func (x *cloner) loadCopy(e *command.DataCloneEntry) (*command.DataInode, error) {
-	if file.Ino(e.Copy).Slot() != file.Ino(e.From).Slot() {
+	if len(x.share.splits()) == 0 && file.Ino(e.Copy).Slot() != file.Ino(e.From).Slot() {
 		return nil, CloneEnded()
 	}
 	to, ok := loadInode(x.tx, file.Ino(e.Copy))
@@ -116,6 +116,9 @@ func (x *cloner) loadCopy(e *command.DataCloneEntry) (*command.DataInode, error)
 	fits := !isDir(to) && to.Nlink < file.MaxLinks
 	if at := to.Cloning; at != nil {
 		fits = at.Snapshot == x.snapshot && inoIn(at.Next) == file.Ino(e.From) && to.Version == 1
+		if fits && !x.share.Owns(inoOf(to)) { // only its own group can count the blocks of its extents
+			return nil, dc.Errorf(dc.Stale, cloneOp, "", "the file has just moved to another group; run it again")
+		}
 	}
 	if !fits {
 		return nil, CloneEnded()
@@ -126,7 +129,8 @@ func (x *cloner) loadCopy(e *command.DataCloneEntry) (*command.DataInode, error)
 // newCopy copies what cp -a would of the inode's own row. Settings, snapshots and the trash are not among that.
 func (x *cloner) newCopy(from, dir *command.DataInode, name []byte) *command.DataInode {
 	to := x.newInode(dir, &command.DataMake{
-		Name: name, Mode: from.Mode, Rdev: from.Rdev, Target: from.Target, Slot: new(uint32(inoOf(from).Slot())),
+		Name: name, Mode: from.Mode, Rdev: from.Rdev, Target: from.Target,
+		Slot: new(uint32(x.share.SlotOf(inoOf(from)))),
 	})
 	to.Mode, to.Uid, to.Gid, to.Acl, to.DefaultAcl = from.Mode, from.Uid, from.Gid, from.Acl, from.DefaultAcl
 	to.ImageUid, to.ImageGid = from.ImageUid, from.ImageGid

@@ -93,7 +93,7 @@ func (o *operation) putDelegations() {
 
 // Delegable tells whether an inode is this group's and will stay so.
 func (s Share) Delegable(ino file.Ino) bool {
-	return s.Free(ino) && (s.GetLeaving() == nil || s.Leaving.Slot != uint32(ino.Slot()))
+	return s.Free(ino) && (s.GetLeaving() == nil || s.Leaving.Slot != uint32(s.SlotOf(ino)))
 }
 
 // delegate marks inodes. Storing them revokes their leases.
@@ -105,7 +105,7 @@ func (o *operation) delegate(c *command.DataDelegate) (*command.DataResult, erro
 	case d != nil:
 	case !c.Begin || c.To.GetId() == 0:
 		return nil, DelegationEnded()
-	case len(o.delegations) >= file.MaxWritebackNodes:
+	case len(o.delegations) >= file.MaxWritebackNodes || o.space().Seq >= file.MaxDelegatedSeq:
 		return &command.DataResult{}, nil
 	default:
 		d = c.To
@@ -121,6 +121,9 @@ func (o *operation) delegate(c *command.DataDelegate) (*command.DataResult, erro
 			continue
 		}
 		if holder := o.delegations.Find(in.Delegation); holder == nil || holder == d {
+			if slot := o.share.SlotOf(inoOf(in)); holder == nil && slot != inoOf(in).Slot() {
+				in.DelegatedSlot = uint32(slot)
+			}
 			in.Delegation = d.Id
 			o.put(in)
 			res.Delegated = append(res.Delegated, ino)

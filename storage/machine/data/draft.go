@@ -47,7 +47,7 @@ type Lack struct {
 // Lacks tries c on a state and tells what it would be refused for lack of; nil if it would succeed, or fail for a reason of its own.
 func Lacks(rd storage.Reader, c *command.DataCommand) *Lack {
 	o := newOperation(readOnly{rd: rd}, c)
-	if o.recalled(c) || slices.ContainsFunc(anchors(c), func(ino uint64) bool { return !o.share.Has(file.Ino(ino).Slot()) }) {
+	if o.recalled(c) || slices.ContainsFunc(anchors(c), func(ino uint64) bool { return !o.share.Owns(file.Ino(ino)) }) {
 		return nil
 	}
 	if _, lack, _ := o.try(c); lack != nil && !lack.Delegated {
@@ -153,7 +153,7 @@ func (d *draft) loanOf(k []byte) *command.DataLoan {
 	}
 	l := d.lent[ino]
 	if l == nil && !d.share.Free(ino) {
-		panic(&Lack{Ino: ino, Here: d.share.Has(ino.Slot())})
+		panic(&Lack{Ino: ino, Here: d.share.Owns(ino)})
 	}
 	return l
 }
@@ -166,7 +166,7 @@ func (d *draft) fresh(slot uint16) file.Ino {
 			return file.Ino(l.Inos[0])
 		}
 	}
-	panic(&Lack{Ino: file.Ino(slot) << file.SeqBits, Fresh: true, Here: d.share.Has(slot)})
+	panic(&Lack{Ino: file.FirstIno(slot), Fresh: true, Here: d.share.Has(slot)})
 }
 
 func (d *draft) Get(k []byte) ([]byte, bool) {

@@ -41,7 +41,7 @@ const (
 
 const prefixBytes = 3
 
-// key begins a key: two zeros and the kind. An inode's number begins with its slot, so a slot is one range of each kind.
+// key begins a key: two zeros and the kind. A slot is a few ranges of inode numbers, and thus of each kind.
 func key(kind byte, size int) []byte {
 	return append(make([]byte, 0, prefixBytes+size), 0, 0, kind)
 }
@@ -77,9 +77,9 @@ func ownerOf(k []byte) (_ file.Ino, ok bool) {
 	return inoIn(k), true
 }
 
-// slotSpan selects a slot's rows of a kind.
-func slotSpan(kind byte, slot uint16) storage.Span {
-	return storage.Span{Start: inoKey(kind, file.Ino(slot)<<file.SeqBits, 0), End: inoKey(kind, file.Ino(slot+1)<<file.SeqBits, 0)}
+// rangeSpan selects the rows of a kind that belong to a range of inodes.
+func rangeSpan(kind byte, r file.InoRange) storage.Span {
+	return storage.Span{Start: inoKey(kind, r.From, 0), End: inoKey(kind, r.To, 0)}
 }
 
 func dentryKey(dir file.Ino, name []byte) []byte {

@@ -14,7 +14,7 @@ import (
 func (o *operation) lend(c *command.DataLend) (*command.DataResult, error) {
 	ino := file.Ino(c.Ino)
 	if c.Slot != nil {
-		ino = file.Ino(*c.Slot%file.Slots) << file.SeqBits
+		ino = file.FirstIno(uint16(*c.Slot))
 	}
 	if !o.share.Spread() || !o.share.Free(ino) || len(o.share.Loans) >= file.MaxLoans {
 		return nil, NotFree(ino)

@@ -50,7 +50,7 @@ func Needs(c *command.DataCommand) uint32 {
 		}
 		return SpreadVersion
 	case *command.DataCommand_Lend, *command.DataCommand_Settle, *command.DataCommand_Recall, *command.DataCommand_Settled,
-		*command.DataCommand_Leave, *command.DataCommand_Arrive:
+		*command.DataCommand_Leave, *command.DataCommand_Arrive, *command.DataCommand_Split:
 		return SpreadVersion
 	case *command.DataCommand_Planner:
 		return PlannerVersion
@@ -105,7 +105,7 @@ func applyCommand(tx storage.Tx, body []byte, changes *changeRecorder) ([]byte, 
 	}
 	counted := &quotaTx{Tx: tx}
 	o := newOperation(counted, c)
-	o.changes = changes
+	o.changes, counted.share = changes, &o.share
 	run := o.whole
 	if o.share.Spread() || len(o.delegations) > 0 || c.GetCloneTree() != nil {
 		run = o.among
@@ -225,6 +225,8 @@ func (o *operation) run(c *command.DataCommand) (*command.DataResult, error) {
 		return o.leave(op.Leave)
 	case *command.DataCommand_Arrive:
 		return o.arrive(op.Arrive)
+	case *command.DataCommand_Split:
+		return o.split(op.Split)
 	case *command.DataCommand_Planner:
 		return o.planner(op.Planner)
 	case *command.DataCommand_Compact:

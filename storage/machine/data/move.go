@@ -25,6 +25,7 @@ type Arrived struct{}
 // A witness notes which rows of a slot are written.
 type witness struct {
 	storage.Tx
+	share  Share
 	slot   uint16
 	blocks bool // and which block rows
 	keys   []string
@@ -34,7 +35,7 @@ func (w *witness) Set(k, v []byte) { w.note(k); w.Tx.Set(k, v) }
 func (w *witness) Delete(k []byte) { w.note(k); w.Tx.Delete(k) }
 
 func (w *witness) note(k []byte) {
-	if ino, ok := ownerOf(k); ok && ino.Slot() == w.slot || w.blocks && k[prefixBytes-1] == kindBlock {
+	if ino, ok := ownerOf(k); ok && w.share.SlotOf(ino) == w.slot || w.blocks && k[prefixBytes-1] == kindBlock {
 		w.keys = append(w.keys, string(k))
 	}
 }
@@ -78,12 +79,12 @@ func (o *operation) leave(c *command.DataLeave) (*command.DataResult, error) {
 func (o *operation) beginLeave(c *command.DataLeave) (*command.DataResult, error) {
 	const op = "data move"
 	switch {
-	case c.Slot >= file.Slots:
-		return nil, dc.Errorf(dc.Invalid, op, "", "slots are 0 to %d", file.Slots-1)
+	case !o.share.Knows(c.Slot):
+		return nil, noSuchSlot(op, c.Slot)
 	case c.To >= o.share.GetGroups() || c.To == o.share.Number:
 		return nil, dc.Errorf(dc.Invalid, op, "", "data/%d is not among the other groups that files are spread over; see dcctl data spread", c.To)
 	case !o.share.Has(uint16(c.Slot)):
-		return nil, NotFree(file.Ino(c.Slot) << file.SeqBits)
+		return nil, NotFree(file.FirstIno(uint16(c.Slot)))
 	case o.share.Leaving != nil:
 		return nil, dc.Errorf(dc.Busy, op, "", "data/%d is not done with slot %d", o.share.Number, o.share.Leaving.Slot)
 	}
@@ -101,7 +102,7 @@ func moveOver(slot uint32) error {
 // Lends tells whether an inode of a slot is lent.
 func (s Share) Lends(slot uint16) bool {
 	return slices.ContainsFunc(s.GetLoans(), func(l *command.DataLoan) bool {
-		return slices.ContainsFunc(l.Inos, func(ino uint64) bool { return file.Ino(ino).Slot() == slot })
+		return slices.ContainsFunc(l.Inos, func(ino uint64) bool { return s.SlotOf(file.Ino(ino)) == slot })
 	})
 }
 
@@ -119,6 +120,9 @@ func (o *operation) arrive(c *command.DataArrive) (*command.DataResult, error) {
 		}
 		if l := o.share.Leaving; l.GetStep() == command.DataLeave_STEP_BEGIN || o.share.frozen() { // two groups would overwrite each other's places of blocks
 			return nil, dc.Errorf(dc.Busy, "data move", "", "data/%d is giving slot %d away; try again when that is done", o.share.Number, l.Slot)
+		}
+		if err := o.learnSplits(c.Splits); err != nil {
+			return nil, err
 		}
 		o.share.setPlace(&command.DataPlace{Slot: c.Slot, Group: c.From, Epoch: c.Epoch})
 		o.takeRows(c)
@@ -140,17 +144,50 @@ func (o *operation) arrive(c *command.DataArrive) (*command.DataResult, error) {
 	return res, nil
 }
 
+// learnSplits takes in the splits that another group knows. They must not change the slot of any stored row, which
+// they could for a slot that has left and is still being deleted here.
+func (o *operation) learnSplits(more file.Splits) error {
+	before := o.share.splits()
+	now := before.Merge(more)
+	if l := o.share.Leaving; l != nil && !slices.Equal(before.Ranges(uint16(l.Slot)), now.Ranges(uint16(l.Slot))) {
+		return dc.Errorf(dc.Busy, "data move", "", "data/%d is not done with slot %d", o.share.Number, l.Slot)
+	}
+	o.share.Splits = now
+	return nil
+}
+
+// arrivedNodes returns the nodes of a block that the group knows, when a moving slot brings another list. After a
+// split the group's own files may need the block, and only their list is sure to keep its copies. The replication
+// manager drops what is surplus.
+func (o *operation) arrivedNodes(own, brought []uint64) []uint64 {
+	if len(o.share.splits()) == 0 {
+		return brought
+	}
+	nodes := slices.Clone(brought)
+	for _, n := range own {
+		if !slices.Contains(nodes, n) {
+			nodes = append(nodes, n)
+		}
+	}
+	const inBackup = uint64(file.InBackup)
+	if slices.Contains(own, inBackup) != slices.Contains(brought, inBackup) { // a restore is done with the block
+		nodes = slices.DeleteFunc(nodes, func(n uint64) bool { return n == inBackup })
+	}
+	return nodes
+}
+
 func (o *operation) takeRows(c *command.DataArrive) {
 	for _, b := range c.Blocks {
 		if row, ok := loadBlock(o.tx, b.Block); ok && !slices.Equal(row.Nodes, b.Nodes) {
-			emitPlaced(o.tx, b.Block, row.Nodes, b.Nodes)
-			row.Nodes = b.Nodes
+			nodes := o.arrivedNodes(row.Nodes, b.Nodes)
+			emitPlaced(o.tx, b.Block, row.Nodes, nodes)
+			row.Nodes = nodes
 			o.tx.Set(blockKey(b.Block), encode(row))
 		}
 	}
 	o.blocks.learn(c.Blocks)
 	for _, r := range c.Rows {
-		if ino, ok := ownerOf(r.Key); ok && uint32(ino.Slot()) == c.Slot {
+		if ino, ok := ownerOf(r.Key); ok && uint32(o.share.SlotOf(ino)) == c.Slot {
 			o.replaceRow(r)
 		}
 	}
@@ -199,8 +236,7 @@ func (o *operation) countRow(k, v []byte, by int32) {
 // clear deletes a step's worth of the rows of a slot that the group has not, and tells whether there may be more.
 func (o *operation) clear(slot uint16) (more bool) {
 	var keys [][]byte
-	for _, kind := range inodeKinds {
-		span := slotSpan(kind, slot)
+	for span := range slotSpans(o.share.splits(), slot) {
 		span.KeysOnly = true
 		for k := range o.tx.Scan(span) {
 			if len(keys) == rowsPerStep {
@@ -217,8 +253,11 @@ func (o *operation) clear(slot uint16) (more bool) {
 
 // SlotKeys gives a page of the keys of a slot after one; none at the end.
 func SlotKeys(rd storage.Reader, slot uint16, after string) (keys []string) {
-	for _, kind := range inodeKinds {
-		span := slotSpan(kind, slot)
+	return slotKeys(rd, LoadShare(rd).splits(), slot, after)
+}
+
+func slotKeys(rd storage.Reader, splits file.Splits, slot uint16, after string) (keys []string) {
+	for span := range slotSpans(splits, slot) {
 		if span.KeysOnly = true; after >= string(span.End) {
 			continue
 		}

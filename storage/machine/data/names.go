@@ -2,6 +2,7 @@ package data
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 
 	"missingos/srv/dc"
@@ -59,14 +60,14 @@ func (o *operation) makeFile(c *command.DataMake) (*command.DataResult, error) {
 
 // newInode makes the inode of a file in dir, which has a name yet to be entered.
 func (o *operation) newInode(dir *command.DataInode, c *command.DataMake) *command.DataInode {
-	slot := inoOf(dir).Slot()
+	slot := o.share.SlotOf(inoOf(dir))
 	if c.Slot != nil {
-		slot = uint16(*c.Slot % file.Slots)
+		slot = uint16(*c.Slot)
 	}
 	var ino file.Ino
 	switch {
-	case o.holds != nil:
-		ino = file.Ino(uint64(slot)<<file.SeqBits | c.Seq)
+	case o.holds != nil: // the node and the group must agree, and the node knows only the directory's row
+		ino = file.FirstIno(cmp.Or(uint16(dir.DelegatedSlot), inoOf(dir).Slot())) | file.Ino(c.Seq)
 		o.space().Inodes++
 	case o.share.Serves(slot):
 		ino = o.nextIno(slot)
@@ -90,7 +91,7 @@ func (o *operation) newInode(dir *command.DataInode, c *command.DataMake) *comma
 func (o *operation) nextIno(slot uint16) file.Ino {
 	u := o.space()
 	u.Seq++
-	return file.Ino(uint64(slot)<<file.SeqBits | u.Seq)
+	return file.FirstIno(slot) | file.Ino(u.Seq)
 }
 
 // makeNameless makes a regular file that no directory has an entry of (O_TMPFILE): an orphan, which goes when nobody has it open.

@@ -13,7 +13,7 @@ func BytesByOwner(rd storage.Reader, from file.Ino, limit int) (sums map[uint32]
 	share := LoadShare(rd)
 	var in command.DataInode
 	for k, v := range rd.Scan(after(key(kindInode, 0), inodeKey(from))) {
-		if share.Has(inoIn(k).Slot()) {
+		if share.Owns(inoIn(k)) {
 			in.Reset()
 			decode("inode", v, &in)
 			sums[in.Uid] += in.Allocated

@@ -15,7 +15,7 @@ const maxPathBytes = 4096 // PATH_MAX
 // file without a name and for a name too long to be used. If the way up leaves the group, the name begins in the directory from: ask its group about that, with the name as below.
 func Path(rd storage.Reader, who *command.DataCaller, ino file.Ino, below string) (name string, from file.Ino) {
 	share := LoadShare(rd)
-	for name = below; share.Has(ino.Slot()); {
+	for name = below; share.Owns(ino); {
 		in, ok := loadInode(rd, ino)
 		if !ok || in.Nlink == 0 || in.Parent == noParent || name != "" && !may(in, who, WantRead|WantExec) || len(name) > maxPathBytes {
 			return "", 0

@@ -95,7 +95,7 @@ func inosOf(rd storage.Reader, kind byte, from file.Ino, limit int) []file.Ino {
 		if len(all) == limit {
 			break
 		}
-		if share.Has(inoIn(k).Slot()) {
+		if share.Owns(inoIn(k)) {
 			all = append(all, inoIn(k))
 		}
 	}

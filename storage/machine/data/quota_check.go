@@ -31,7 +31,7 @@ func namesByQuota(rd storage.Reader, share Share, in *command.DataInode) (counts
 		links = backLinks(rd, inoOf(in))
 	}
 	for _, l := range links {
-		if !share.Has(l.dir.Slot()) || share.Lent(l.dir) {
+		if !share.Owns(l.dir) || share.Lent(l.dir) {
 			return nil, false
 		}
 		d, _ := loadDentry(rd, l.dir, l.name)
@@ -87,8 +87,9 @@ func (c *checker) quotaCounts() {
 	for k := range c.rd.Scan(after(quotasUsedKey(), quotasUsedKey())) {
 		sumOf(k)
 	}
-	for _, row := range c.rd.Scan(prefix(key(kindInode, 0))) {
-		countInode(row, 1, sumOf)
+	share := LoadShare(c.rd)
+	for k, row := range c.rd.Scan(prefix(key(kindInode, 0))) {
+		countInode(row, share.SlotOf(inoIn(k)), 1, sumOf)
 	}
 	for _, k := range slices.Sorted(maps.Keys(sums)) {
 		dir, slot := inoIn([]byte(k)), quotaSlot([]byte(k))
@@ -111,7 +112,7 @@ func (o *operation) mendQuota(ino uint64, c *command.DataQuotaRepair) (mended bo
 		return mended
 	}
 	in, ok := loadInode(o.tx, file.Ino(ino))
-	if !ok || !o.share.Has(inoOf(in).Slot()) {
+	if !ok || !o.share.Owns(inoOf(in)) {
 		return !ok
 	}
 	was := QuotasOf(in)

@@ -64,17 +64,17 @@ func ApparentBytes(c *command.DataQuotaCount) int64 {
 }
 
 // countInode adds an inode row to the counts that it belongs to, or with a sign of -1 takes it off.
-func countInode(row []byte, sign int64, countOf func(k []byte) *command.DataQuotaCount) {
+func countInode(row []byte, slot uint16, sign int64, countOf func(k []byte) *command.DataQuotaCount) {
 	if !mentionsQuotas(row) {
 		return
 	}
 	in := &command.DataInode{}
 	decode("inode", row, in)
 	for _, dir := range in.Recounting {
-		countOf(quotaKey(dir, inoOf(in).Slot())).Recounting += sign
+		countOf(quotaKey(dir, slot)).Recounting += sign
 	}
 	for _, q := range in.Quotas {
-		c := countOf(quotaKey(q.Dir, inoOf(in).Slot()))
+		c := countOf(quotaKey(q.Dir, slot))
 		if in.Nlink == 0 {
 			c.Bytes += sign * max(in.Allocated-in.QuotaReleased, 0)
 			continue
@@ -105,6 +105,7 @@ func mentionsQuotas(row []byte) bool {
 // A quotaTx keeps the counts of quotas equal to the sums over the group's inode rows, whichever command writes those.
 type quotaTx struct {
 	storage.Tx
+	share       *Share                             // of the operation
 	asked, used bool                               // whether quotasUsedKey has been looked for, and was found
 	counts      map[string]*command.DataQuotaCount // by key, to be written by finish
 }
@@ -120,11 +121,12 @@ func (t *quotaTx) replace(k, row []byte) {
 		_, t.used = t.Get(quotasUsedKey())
 		t.asked = true
 	}
+	slot := t.share.SlotOf(inoIn(k))
 	if t.used || t.counts != nil {
 		old, _ := t.Get(k)
-		countInode(old, -1, t.count)
+		countInode(old, slot, -1, t.count)
 	}
-	countInode(row, 1, t.count)
+	countInode(row, slot, 1, t.count)
 }
 
 func (t *quotaTx) count(k []byte) *command.DataQuotaCount {

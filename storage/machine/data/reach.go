@@ -40,7 +40,7 @@ func Links(rd storage.Reader, in *command.DataInode, most int) []Link {
 // directory that is gone or belongs to another group. A tree that is being removed counts as being where it was.
 func Ancestors(rd storage.Reader, dir file.Ino, most int) (all []*command.DataInode) {
 	share := LoadShare(rd)
-	for len(all) < most && share.Has(dir.Slot()) {
+	for len(all) < most && share.Owns(dir) {
 		in, ok := loadInode(rd, dir)
 		if !ok || !isDir(in) {
 			break

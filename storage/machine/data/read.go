@@ -196,7 +196,7 @@ func Xattrs(rd storage.Reader, who *command.DataCaller, ino file.Ino) ([]string,
 // Usage gives what a group holds.
 func Usage(rd storage.Reader) (inodes, size int64) {
 	u := loadUsage(rd)
-	if LoadShare(rd).Has(file.Root.Slot()) {
+	if LoadShare(rd).Owns(file.Root) {
 		u.Inodes++
 	}
 	return u.Inodes, u.Bytes

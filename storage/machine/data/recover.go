@@ -4,7 +4,10 @@ import (
 	"bytes"
 	"cmp"
 	"iter"
+	"math"
 	"slices"
+
+	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -45,6 +48,7 @@ func MergeLayouts(all []storage.GroupState) Layout {
 			l.share = Share{&command.DataShare{}}
 		}
 		l.share.Groups, l.share.Dirs = max(l.share.Groups, s.Groups), cmp.Or(l.share.Dirs, s.Dirs)
+		l.share.Splits = l.share.splits().Merge(s.splits())
 		for _, p := range s.Places {
 			if p.Epoch > l.share.place(uint16(p.Slot)).Epoch {
 				l.share.setPlace(p)
@@ -79,7 +83,7 @@ func (l Layout) decide(all []storage.GroupState, p *command.DataPlace, target ui
 	slot := uint16(p.Slot)
 	keeps := func(g storage.GroupState) bool {
 		s := LoadShare(g)
-		return s.GetNumber() == p.Group && s.Has(slot) && len(SlotKeys(g, slot, "")) > 0
+		return s.GetNumber() == p.Group && s.Has(slot) && len(slotKeys(g, l.share.splits(), slot, "")) > 0
 	}
 	if l.share.place(slot).Epoch == p.Epoch { // otherwise an interrupted recovery has decided
 		outcome := &command.DataPlace{Slot: p.Slot, Group: target, Epoch: p.Epoch + 1}
@@ -105,6 +109,12 @@ func (l Layout) GroupOf(slot uint16) int {
 	return int(l.share.place(slot).Group)
 }
 
+// SlotOf returns the slot that an inode belongs to.
+func (l Layout) SlotOf(ino file.Ino) uint16 { return l.share.SlotOf(ino) }
+
+// GroupOfInode is [Layout.GroupOf] for the slot of an inode.
+func (l Layout) GroupOfInode(ino file.Ino) int { return l.GroupOf(l.SlotOf(ino)) }
+
 // Recover edits the state of data/number, which may have lost its latest entries or all, so that it agrees with the
 // layout. It gives up the slots that it has forgotten to have released. It returns the slots of which their group may
 // have any part of the rows. Later epochs of file locks are above floor.
@@ -112,6 +122,7 @@ func Recover(tx storage.Tx, number int, l Layout, floor uint64) (incomplete []ui
 	counted := &quotaTx{Tx: tx}
 	defer counted.finish()
 	o := newOperation(counted, &command.DataCommand{})
+	counted.share = &o.share
 	u := o.space()
 	u.Seq += skippedInodes
 	tx.Delete(delegationsKey())
@@ -148,6 +159,8 @@ func (o *operation) adoptLayout(number uint32, all Share) (taken []uint16) {
 		o.share = Share{&command.DataShare{Number: number}}
 	}
 	o.share.Groups, o.share.Dirs = all.Groups, cmp.Or(o.share.Dirs, all.Dirs)
+	before := Share{proto.CloneOf(o.share.DataShare)}
+	o.setSplits(all.splits(), file.InoRange{To: math.MaxInt64})
 	for _, p := range all.Places {
 		slot := uint16(p.Slot)
 		if isAttempt(p) { // only its two groups take part in it
@@ -169,7 +182,24 @@ func (o *operation) adoptLayout(number uint32, all Share) (taken []uint16) {
 			taken = append(taken, slot)
 		}
 	}
+	taken = append(taken, o.adoptSplits(before)...)
 	o.putShare()
+	return taken
+}
+
+// adoptSplits deals with the slots whose splits the group did not know before. It deletes its rows of those that belong
+// to other groups, and returns those that are its own although their inodes were not.
+func (o *operation) adoptSplits(before Share) (taken []uint16) {
+	for x := range o.share.splits().All() {
+		switch known, _ := before.splits().Find(x.Slot); {
+		case known == x:
+		case !o.share.Has(x.Slot):
+			o.share.Released++
+			o.clearAll(x.Slot)
+		case !before.Owns(x.To - 1):
+			taken = append(taken, x.Slot)
+		}
+	}
 	return taken
 }
 

@@ -30,6 +30,19 @@ func (s Share) Spread() bool { return s.DataShare != nil }
 // Has tells whether the rows of a slot that count are this group's. It may have others: of a slot that is coming, or has gone.
 func (s Share) Has(slot uint16) bool { return !s.Spread() || s.place(slot).Group == s.Number }
 
+// SlotOf returns the slot of an inode. For one of another group, that may be a slot which it has left.
+func (s Share) SlotOf(ino file.Ino) uint16 { return s.splits().SlotOf(ino) }
+
+// Owns tells whether the group has the slot of an inode.
+func (s Share) Owns(ino file.Ino) bool { return s.Has(s.SlotOf(ino)) }
+
+func (s Share) splits() file.Splits { return s.GetSplits() }
+
+// Knows tells whether the group knows of a slot.
+func (s Share) Knows(slot uint32) bool {
+	return slot < file.MaxSlots && s.splits().Knows(uint16(slot))
+}
+
 // Serves tells whether the group has a slot, and is not about to let it go.
 func (s Share) Serves(slot uint16) bool {
 	return s.Has(slot) && !(s.frozen() && s.Leaving.Slot == uint32(slot))
@@ -41,7 +54,7 @@ func (s Share) Lent(ino file.Ino) bool {
 }
 
 // Free tells whether an inode may be read and changed here.
-func (s Share) Free(ino file.Ino) bool { return s.Serves(ino.Slot()) && !s.Lent(ino) }
+func (s Share) Free(ino file.Ino) bool { return s.Serves(s.SlotOf(ino)) && !s.Lent(ino) }
 
 // NotFree is the refusal of an inode that is not. Whoever gets it looks where the slot is, and asks again.
 func NotFree(ino file.Ino) error {
@@ -79,7 +92,7 @@ type ownRows struct {
 }
 
 func (r ownRows) Get(k []byte) ([]byte, bool) {
-	if ino, ok := ownerOf(k); ok && !r.share.Has(ino.Slot()) {
+	if ino, ok := ownerOf(k); ok && !r.share.Owns(ino) {
 		return nil, false
 	}
 	return r.Reader.Get(k)
@@ -112,6 +125,11 @@ func (o *operation) spread(c *command.DataSpread) (*command.DataResult, error) {
 
 // among runs c in a group that is one of several, or has delegated inodes.
 func (o *operation) among(c *command.DataCommand) (*command.DataResult, error) {
+	if clone := c.GetClone(); clone != nil && len(o.share.splits()) > 0 { // the caller may not know of a split
+		if to := file.Ino(clone.To); o.share.Owns(to) && !o.share.Owns(file.Ino(clone.From)) {
+			return nil, keptApart(to)
+		}
+	}
 	for _, ino := range anchors(c) {
 		if !o.share.Free(file.Ino(ino)) {
 			return nil, NotFree(file.Ino(ino))
@@ -121,11 +139,11 @@ func (o *operation) among(c *command.DataCommand) (*command.DataResult, error) {
 		return nil, NotFree(ino)
 	}
 	if l := o.share.GetLeaving(); l.GetStep() == command.DataLeave_STEP_BEGIN || o.share.frozen() {
-		w := &witness{Tx: o.tx, slot: uint16(l.Slot), blocks: c.GetRelocate() != nil}
+		w := &witness{Tx: o.tx, share: o.share, slot: uint16(l.Slot), blocks: c.GetRelocate() != nil}
 		o.tx = w
 		defer w.tell()
 	}
-	if explores(c) {
+	if explores(c) || len(c.Loans) > 0 {
 		return o.decide(c)
 	}
 	return o.whole(c)
@@ -187,27 +205,29 @@ type SlotUse struct {
 // SlotUses counts the inodes of the group's slots that have some, in their order, up to most of each.
 func SlotUses(rd storage.Reader, most int) (all []SlotUse) {
 	share := LoadShare(rd)
-	for _, last := range slices.Backward(lastOfSlots(rd)) {
-		if !share.Has(last.Slot()) {
-			continue
-		}
-		use, span := SlotUse{Slot: last.Slot()}, slotSpan(kindInode, last.Slot())
-		span.KeysOnly = true
-		for range rd.Scan(span) {
-			if use.More = use.Inodes == most; use.More {
-				break
+	for _, slot := range ownSlots(rd, share) {
+		count := 0
+		for _, r := range share.splits().Ranges(slot) {
+			if count <= most {
+				n, _ := countRange(rd, r, most+1-count)
+				count += n
 			}
-			use.Inodes++
 		}
-		all = append(all, use)
+		if count > 0 {
+			all = append(all, SlotUse{Slot: slot, Inodes: min(count, most), More: count > most})
+		}
 	}
 	return all
 }
 
-// CountInodes counts up to most inodes of a slot, from a number on, and tells where to go on.
+// CountInodes counts up to most inodes that were allocated in a slot, from a number on, and tells where to go on.
 func CountInodes(rd storage.Reader, from file.Ino, most int) (n int, next file.Ino) {
-	span := slotSpan(kindInode, from.Slot())
-	span.Start, span.KeysOnly = inodeKey(from), true
+	return countRange(rd, file.InoRange{From: from, To: file.Splits{}.Ranges(from.Slot())[0].To}, most)
+}
+
+func countRange(rd storage.Reader, r file.InoRange, most int) (n int, next file.Ino) {
+	span := rangeSpan(kindInode, r)
+	span.KeysOnly = true
 	for k := range rd.Scan(span) {
 		if n, next = n+1, inoIn(k)+1; n == most {
 			break

@@ -76,7 +76,7 @@ func LastSeq(rd storage.Reader) uint64 { return loadUsage(rd).Seq }
 
 // madeAfter tells from its number that an inode is younger than a snapshot. Others may be younger too.
 func madeAfter(ino file.Ino, s *command.DataSnapshot) bool {
-	return uint64(ino)&(1<<file.SeqBits-1) > s.LastSeq
+	return ino.Seq() > s.LastSeq
 }
 
 func (o *operation) snapshotList(c *command.DataSnapshotList) (*command.DataResult, error) {

@@ -73,7 +73,7 @@ func (o *operation) newTrash(dir *command.DataInode) *command.DataInode {
 
 // updateTrash makes the trash of dir follow its permissions and setting. It comes before the command writes anything.
 func (o *operation) updateTrash(dir *command.DataInode) error {
-	if ino := file.Ino(dir.Trash); ino != 0 && !o.share.Free(ino) {
+	if ino := file.Ino(dir.Trash); ino != 0 && o.draft == nil && !o.share.Free(ino) {
 		return NotFree(ino)
 	}
 	trash, age := loadTrash(o.tx, dir.Ino, dir.Trash), dir.Settings.GetTrashNs()
@@ -97,13 +97,30 @@ func (o *operation) updateTrash(dir *command.DataInode) error {
 
 // withTrash adds the trash that c would update to the inodes that it names.
 func (o *operation) withTrash(c *command.DataCommand, inos []uint64) []uint64 {
-	changes := c.GetSetAttr() != nil || c.GetSetXattr() != nil || c.GetRemoveXattr() != nil || c.GetConfigure() != nil
-	if changes && len(o.delegations) > 0 {
-		if in, _ := loadInode(o.tx, file.Ino(inos[0])); in.GetTrash() != 0 {
-			return append(inos, in.Trash)
+	if len(o.delegations) > 0 {
+		if trash := updatedTrash(o.tx, c); trash != 0 {
+			return append(inos, trash)
 		}
 	}
 	return inos
+}
+
+// updatedTrash returns the trash whose directory's attributes c changes, or 0.
+func updatedTrash(rd storage.Reader, c *command.DataCommand) uint64 {
+	if c.GetSetAttr() == nil && c.GetSetXattr() == nil && c.GetRemoveXattr() == nil && c.GetConfigure() == nil {
+		return 0
+	}
+	in, _ := loadInode(rd, file.Ino(anchors(c)[0]))
+	return in.GetTrash()
+}
+
+// BorrowsTrash tells whether c updates a trash that is in another group than its directory, as after a split.
+func BorrowsTrash(rd storage.Reader, share Share, c *command.DataCommand) bool {
+	if len(share.splits()) == 0 {
+		return false
+	}
+	trash := file.Ino(updatedTrash(rd, c))
+	return trash != 0 && !share.Owns(trash)
 }
 
 // abandonTrash has the leader delete the trash of a directory that is gone for good. The caller stores dir.

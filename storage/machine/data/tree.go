@@ -19,7 +19,7 @@ const noParent = 0
 // mayEmpty refuses at once what the steps would be refused later, as far as left names reach. It is a courtesy: no command can look at a tree of any size.
 // The error has only the name that is refused, which for dir is name: it is stored with the answer, and a path may be of any length.
 func (o *operation) mayEmpty(name []byte, dir *command.DataInode, left *int) error {
-	if o.who.GetUid() == 0 || !isDir(dir) || *left == 0 || !o.share.Has(inoOf(dir).Slot()) {
+	if o.who.GetUid() == 0 || !isDir(dir) || *left == 0 || !o.share.Owns(inoOf(dir)) {
 		return nil
 	}
 	entries, err := List(o.tx, inoOf(dir), nil, *left)
@@ -130,7 +130,7 @@ func (p *pruner) walk() *command.DataResult {
 	for range file.PruneNames {
 		e := p.next()
 		switch {
-		case e != nil && p.share.Has(file.Ino(e.Ino).Slot()):
+		case e != nil && p.share.Owns(file.Ino(e.Ino)):
 			p.visit(e.Name, file.Ino(e.Ino))
 		case e != nil && proto.Equal(e, p.refused):
 			p.row.After, p.row.Refused = e.Name, true
@@ -160,7 +160,7 @@ func (p *pruner) walk() *command.DataResult {
 // begins anew. It is false if there is nothing to walk.
 func (p *pruner) resume() (ok bool) {
 	at := file.Ino(p.row.At)
-	if !p.share.Has(at.Slot()) { // its slot has moved
+	if !p.share.Owns(at) { // its slot has moved
 		at, p.row.After = p.top, nil
 	}
 	if p.dir, ok = loadInode(p.tx, at); ok && p.dir.Nlink > 0 {
@@ -171,7 +171,7 @@ func (p *pruner) resume() (ok bool) {
 			if inoOf(up) == p.top {
 				return true
 			}
-			if !p.share.Has(file.Ino(up.Parent).Slot()) {
+			if !p.share.Owns(file.Ino(up.Parent)) {
 				break
 			}
 		}
