@@ -163,3 +163,21 @@ func TestANodeWithMoreMemoryReceivesMoreBlocksAtOnce(t *testing.T) {
 		})
 	}
 }
+
+func TestACheckSaysWhichCopiesItCouldNotRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		noReads := func(ctx context.Context, request any, deliver func(context.Context) error) error {
+			if _, ok := request.(*dcpb.BlockVerifyRequest); ok {
+				return errLost
+			}
+			return deliver(ctx)
+		}
+		x := treeOf(t, datatest.New(t, 1, datatest.Care(-1), datatest.Through(noReads)), 1)
+		x.run("create f")
+		write(t, x.c, 1, x.ino("f"), 0, []byte("in a block"))
+		out, err := x.d.Check(x.ctx(), 0, &dcpb.DataCheckRequest{Part: "blocks", Read: true})
+		if err != nil || len(out.Findings) != 1 || out.Findings[0].What != "unasked" {
+			t.Errorf("got %v, %v; want a finding that the node has not read its copy", out, err)
+		}
+	})
+}

@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -30,8 +31,9 @@ func (c *Manager) Check(ctx context.Context, q *dcpb.DataCheckRequest) (*dcpb.Da
 		return nil, err
 	}
 	corrupt := map[file.BadCopy]bool{}
+	var unread []*dcpb.DataFinding
 	if q.Read {
-		c.readAll(ctx, page, corrupt)
+		unread = c.readAll(ctx, members, page, corrupt)
 		if err := c.markDeleted(page); err != nil {
 			return nil, err
 		}
@@ -40,7 +42,7 @@ func (c *Manager) Check(ctx context.Context, q *dcpb.DataCheckRequest) (*dcpb.Da
 	if len(page) == limit {
 		out.Next = page[limit-1].Block.Bytes()
 	}
-	out.Findings = restoreFindings(page)
+	out.Findings = append(restoreFindings(page), unread...)
 	for _, h := range page {
 		if file.Restoring(h.Nodes) {
 			continue
@@ -79,8 +81,10 @@ func inDoubt(members map[dc.NodeID]Member, h held) bool {
 	return !h.deleted && !file.Restoring(h.Nodes) && len(h.up) == 0 && len(keep(members, h)) > 0
 }
 
-// readAll has the nodes read the blocks of a page.
-func (c *Manager) readAll(ctx context.Context, page []held, corrupt map[file.BadCopy]bool) {
+// readAll has the nodes read the blocks of a page. It returns a finding for each node that has not done so.
+func (c *Manager) readAll(
+	ctx context.Context, members map[dc.NodeID]Member, page []held, corrupt map[file.BadCopy]bool,
+) (unread []*dcpb.DataFinding) {
 	asked := map[dc.NodeID][]int{}
 	for i, h := range page {
 		for _, n := range h.up {
@@ -94,6 +98,10 @@ func (c *Manager) readAll(ctx context.Context, page []held, corrupt map[file.Bad
 		}
 		each, err := c.cfg.Stores.VerifyBlocks(ctx, n, ids)
 		if err != nil {
+			unread = append(unread, &dcpb.DataFinding{
+				What: "unasked", Where: "node " + cmp.Or(members[n].Name, n.String()),
+				Text: fmt.Sprintf("%d of its copies, from block %s on, were not read: %v", len(ids), ids[0], err),
+			})
 			continue
 		}
 		for i, at := range which {
@@ -103,6 +111,7 @@ func (c *Manager) readAll(ctx context.Context, page []held, corrupt map[file.Bad
 			}
 		}
 	}
+	return unread
 }
 
 func findings(members map[dc.NodeID]Member, h held, corrupt map[file.BadCopy]bool) (all []*dcpb.DataFinding) {
