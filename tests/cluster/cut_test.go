@@ -270,6 +270,7 @@ func TestCutsWhileNodesDie(t *testing.T) {
 	// The coordinator has no replica of the data group, so that it reads rows from the leader.
 	coordinator := c.Add()
 	c.WaitWhole()
+	c.even() // a replica that moves to the new node later would not hold the cut
 	content := c.writeRandom(t, "file", 5*dc.MiB)
 	taken := takeCut(t, c.socket(t, coordinator))
 	first := map[dc.GroupID][]cut.Row{}
