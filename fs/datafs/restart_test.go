@@ -306,7 +306,10 @@ func TestARunningProgramIsBusyAgain(t *testing.T) {
 			}
 			return nil
 		})
-		end(t, nil)
+		end(t, func() { // the other node gets the claim to write meanwhile, and keeps it while the file is open
+			open(t, n.other+"/sleep", unix.O_RDONLY, 0)
+			check(t, unix.Close(openOnce(t, n.other+"/sleep", unix.O_WRONLY)))
+		})
 		eventually(t, func() error {
 			fd, err := unix.Open(n.other+"/sleep", unix.O_WRONLY|unix.O_CLOEXEC, 0)
 			if err != unix.ETXTBSY {

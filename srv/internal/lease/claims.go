@@ -44,6 +44,8 @@ type connClaims struct {
 type awaited struct {
 	recall Recall
 	answer chan struct{} // closed when it has been, or the connection has lapsed
+	// insists says that it is repeated while the claims conflict with others. A node waits a while before it refuses.
+	insists bool
 }
 
 // Claim grants claims to a node's connection, after it has recalled those of other nodes that conflict with them. It
@@ -69,6 +71,9 @@ func (c *Conn) Claim(ctx context.Context, node dc.NodeID, ino file.Ino, want fil
 		t.mu.Lock()
 		if t.othersLocked(node, ino)&conflicts == 0 {
 			defer t.mu.Unlock()
+			if reclaim { // a node that got a conflicting claim meanwhile would use it for one open after another
+				t.sendRecallsLocked(node, ino, want.Conflicts(), true)
+			}
 			return c.grantLocked(node, ino, want)
 		}
 		t.mu.Unlock()
@@ -130,17 +135,8 @@ func (t *Table) clear(ctx context.Context, node dc.NodeID, ino file.Ino, modes f
 
 // recall asks the other nodes that have any of modes, and waits until each has answered or lapsed.
 func (t *Table) recall(ctx context.Context, node dc.NodeID, ino file.Ino, modes file.Claim) error {
-	var answers []chan struct{}
 	t.mu.Lock()
-	for _, h := range t.holdersLocked(ino) {
-		if c := h.conn; c.claims.node != node && h.modes&modes != 0 {
-			t.serial++
-			w := awaited{Recall{Number: t.serial, Ino: ino, Modes: h.modes & modes, Serial: h.serial}, make(chan struct{})}
-			c.claims.awaiting[t.serial] = w
-			c.sendLocked(w.recall)
-			answers = append(answers, w.answer)
-		}
-	}
+	answers := t.sendRecallsLocked(node, ino, modes, false)
 	t.mu.Unlock()
 	for _, answer := range answers {
 		if err := awaitClosed(ctx, answer, "another node to publish its writes to the file"); err != nil {
@@ -151,6 +147,23 @@ func (t *Table) recall(ctx context.Context, node dc.NodeID, ino file.Ino, modes 
 		return nil
 	}
 	return t.Lasts()
+}
+
+// sendRecallsLocked asks the other nodes that have any of modes. Each channel is closed when one has answered.
+func (t *Table) sendRecallsLocked(
+	node dc.NodeID, ino file.Ino, modes file.Claim, insists bool,
+) (answers []chan struct{}) {
+	for _, h := range t.holdersLocked(ino) {
+		if c := h.conn; c.claims.node != node && h.modes&modes != 0 {
+			t.serial++
+			recall := Recall{Number: t.serial, Ino: ino, Modes: h.modes & modes, Serial: h.serial}
+			w := awaited{recall, make(chan struct{}), insists}
+			c.claims.awaiting[t.serial] = w
+			c.sendLocked(w.recall)
+			answers = append(answers, w.answer)
+		}
+	}
+	return answers
 }
 
 // AwaitReclaims waits until the claims that an earlier leader granted have been reclaimed or have lapsed.
@@ -290,7 +303,10 @@ func (c *Conn) Release(r Recall) {
 		c.sendLocked(w.recall)
 		return
 	}
-	if answers {
+	if w.insists && h != nil && h.modes&w.recall.Modes&c.table.othersLocked(c.claims.node, r.Ino).Conflicts() != 0 {
+		w.recall.Serial = h.serial
+		c.sendLocked(w.recall)
+	} else if answers {
 		delete(c.claims.awaiting, r.Number)
 		close(w.answer)
 	}

@@ -103,6 +103,21 @@ func TestANewLeaderHearsOfRunningProgramsBeforeItLetsAnybodyWrite(t *testing.T) 
 	})
 }
 
+func TestALateReclaimRecallsAWriterUntilItGivesUp(t *testing.T) {
+	withClaimants(t, func(c claimants) {
+		c.pass(1, 2)
+		c.want(c.claim(2, file.ClaimWrite, false), nil)
+		c.want(c.claim(1, file.ClaimExec, true), nil)
+		kept := c.recall(2)
+		kept.Modes = 0
+		c.conns[2].Release(kept)
+		c.conns[2].Release(c.recall(2))
+		if more := c.conns[2].Recalls(); len(more) > 0 {
+			t.Errorf("the writer has given up its claim, and is sent %v", more)
+		}
+	})
+}
+
 func TestClaimsEndWithTheirNode(t *testing.T) {
 	withClaimants(t, func(c claimants) {
 		c.pass(1, 2)
