@@ -39,6 +39,9 @@ type inodeRouter interface {
 
 // groupOf tells which group has an inode, as far as is known.
 func (s *Service) groupOf(ino file.Ino) int {
+	if s.cfg.Groups == nil { // there is only one
+		return 0
+	}
 	if router, ok := s.cfg.Groups.(inodeRouter); ok {
 		return router.GroupOfInode(ino)
 	}
