@@ -235,9 +235,11 @@ lint: ## gofumpt, vet, staticcheck, the import rules, and the Go API of earlier 
 	$(GO) -C tests/tools test -vet=all ./apicheck
 	$(APICHECK) '$(CURDIR)' '$(CURDIR)'/tests/compat/testdata/api-*.gz
 
-check: deps lint ## lint, then the short tests of the packages changed since BASE
+check: deps lint ## lint, then the short tests of the packages, scripts and manual pages changed since BASE
 	@pkgs=$$(BASE='$(BASE)' GO='$(GO)' tests/tools/changed) || exit 1; \
 	if [ -z "$$pkgs" ]; then echo "check: no package has changed"; else set -x; $(TEST) -short -p 3 $$pkgs; fi
+	@scripts=$$(BASE='$(BASE)' tests/tools/changed --scripts) || exit 1; \
+	[ -z "$$scripts" ] || { set -x; $(TEST) -short -run "$$scripts" ./tests/script; }
 
 api-baseline: ## record the exported Go API of RELEASE_COMMIT for lint (needs git history)
 	set -eo pipefail; src=$$(mktemp -d); trap 'rm -rf "$$src"' EXIT; git archive $(RELEASE_COMMIT) | tar -x -C "$$src"; \
