@@ -152,6 +152,9 @@ func (s *Shard) compactGarbage(seen dc.Index) (again bool) {
 	if run == nil {
 		return again
 	}
+	if s.cfg.Release != nil {
+		s.cfg.Release(run.neededBytes)
+	}
 	if err = s.cfg.hooks.at("flatten"); err == nil {
 		err = g.flatten(func() bool { return s.collector.closing.Load() || g.damaged() != nil })
 	}
@@ -166,7 +169,10 @@ func (s *Shard) compactGarbage(seen dc.Index) (again bool) {
 	if err == nil {
 		g.garbage.compacted = run.upTo
 	}
-	g.garbage.tablesCost, g.garbage.surveyed, g.garbage.survey = 0, run.upTo, survey{}
+	if !errors.Is(err, errFlattenStopped) {
+		g.garbage.surveyed = run.upTo
+	}
+	g.garbage.tablesCost, g.garbage.survey = 0, survey{}
 	sizeBytes, _ := g.levelBytes()
 	g.resize(&s.cfg, sizeBytes)
 	s.collector.busy.Store(false)
@@ -195,8 +201,9 @@ func (s *Shard) worthCompacting() bool {
 
 // A compaction holds a reference to a generation whose garbage up to a version is in tables and may be dropped.
 type compaction struct {
-	gen  *generation
-	upTo uint64
+	gen         *generation
+	upTo        uint64
+	neededBytes int64 // of free space, if that was surveyed
 }
 
 // beginCompaction reopens the files without compactors. If it returns no compaction, again says whether to try later.
@@ -210,7 +217,7 @@ func (s *Shard) beginCompaction(approved *generation, seen dc.Index) (run *compa
 		return nil, again, nil
 	}
 	// Closing Badger waits for its compactors, and everybody would wait with it.
-	if g.awake && hasCompactorWork(g.db) || !s.pause(g, compactWait) {
+	if g.awake && hasCompactorWork(g.db) && !hasPausedMerge(g.db) || !s.pause(g, compactWait) {
 		return nil, true, nil
 	}
 	overlapErr := g.overlapTables(upTo)
@@ -226,7 +233,7 @@ func (s *Shard) beginCompaction(approved *generation, seen dc.Index) (run *compa
 	defer s.mu.Unlock()
 	g.refs++
 	s.collector.busy.Store(true)
-	return &compaction{g, upTo}, false, nil
+	return &compaction{g, upTo, g.garbage.survey.neededBytes}, false, nil
 }
 
 // discardGarbage lets Badger drop all that no reader and no recovery needs, and returns up to which version that is.
@@ -291,11 +298,11 @@ const flattenStep = "Attempting to compact with"
 // flatten merges all tables into the last level, beside reads and writes. It ends early, between two merges, when stop
 // says so, or when writes fill level 0 faster than it is merged: then Badger's compactors must take over.
 func (g *generation) flatten(stop func() bool) (err error) {
-	behind := false
+	tables := 0 // in level 0
 	step := func() {
-		was := behind
-		behind = g.db.Levels()[0].NumTables >= wakeTables
-		if was && behind || stop() {
+		before := tables
+		tables = g.db.Levels()[0].NumTables
+		if before >= wakeTables && tables >= before || stop() {
 			panic(errFlattenStopped)
 		}
 	}

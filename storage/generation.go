@@ -342,6 +342,7 @@ type badgerLog struct {
 	refusals atomic.Int32              // of merges, in a row
 
 	refusedTables atomic.Int32 // made by refused merges, which remove them after their pause
+	paused        atomic.Int32 // workers of merges that wait for space
 }
 
 func (l *badgerLog) Errorf(f string, args ...any) {

@@ -69,9 +69,19 @@ const (
 
 // A merge is what the workers of a running merge have reported.
 type merge struct {
-	owner    *badgerLog
-	tables   int  // that it must create
-	badBlock bool // a block did not match its checksum
+	owner     *badgerLog
+	tables    int  // that it must create
+	badBlock  bool // a block did not match its checksum
+	abandoned bool // a worker has ended early
+}
+
+var errAbandoned = errors.New("the merge was abandoned for lack of space, so the old tables are kept")
+
+// abandonMerge ends the calling worker, and has its merge refused. Badger has no other way to stop one. The worker's
+// deferred calls tell the merge that it has ended. The memory of the one table that it was building is not given back.
+func (l *badgerLog) abandonMerge() {
+	reportToMerge(func(m *merge) { m.owner, m.abandoned = l, true })
+	runtime.Goexit()
 }
 
 // merges has the running merges by the id of the goroutine that started their workers and will commit them. Nothing
@@ -131,6 +141,9 @@ func checkMerge(changes []*pb.ManifestChange) error {
 	m := takeMerge()
 	if m.owner == nil {
 		return nil // the database is not a shard's
+	}
+	if m.abandoned {
+		return errAbandoned
 	}
 	created := len(changes) - len(inputs)
 	if err := m.check(inputs, created); err != nil {

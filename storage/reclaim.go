@@ -30,21 +30,40 @@ type survey struct {
 func (s *Shard) freeBytes() int64 { return s.cfg.freeBytes(s.dir) }
 
 func (c *Config) freeBytes(path string) int64 {
+	freeBytes, _ := c.measureFree(path)
+	return freeBytes
+}
+
+func (c *Config) measureFree(path string) (freeBytes int64, known bool) {
 	if c.hooks.freeBytes != nil {
-		return c.hooks.freeBytes()
+		return c.hooks.freeBytes(), true
 	}
 	var disk unix.Statfs_t
 	if unix.Statfs(path, &disk) != nil {
-		return 0
+		return 0, false
 	}
-	return int64(disk.Bavail) * int64(disk.Bsize)
+	return int64(disk.Bavail) * int64(disk.Bsize), true
+}
+
+// usableBytesLocked is the space that a compaction of garbage can have: what is free, what the node can release, and
+// the new tables of a merge that waits for space.
+func (s *Shard) usableBytesLocked() int64 {
+	usable := s.freeBytes() + s.cfg.ReleasableBytes()
+	if g := s.gen; g != nil && !s.paused && g.db != nil && hasPausedMerge(g.db) {
+		all, _ := g.levelBytes()
+		usable += max(tableBytes(g.path)-all, 0)
+	}
+	return usable
 }
 
 // canReclaim tells whether a full node has what it takes to checkpoint the shard and to reopen its files.
 func (s *Shard) canReclaim() bool {
+	s.mu.Lock()
+	usableBytes := s.usableBytesLocked()
+	s.mu.Unlock()
 	var disk unix.Statfs_t
 	if unix.Statfs(s.dir, &disk) != nil || unix.Access(s.dir, unix.W_OK) != nil ||
-		disk.Files > 0 && disk.Ffree < reclaimFiles || s.freeBytes() < mergeSpaceBytes {
+		disk.Files > 0 && disk.Ffree < reclaimFiles || usableBytes < mergeSpaceBytes {
 		return false
 	}
 	for range reclaimFiles {
@@ -101,9 +120,9 @@ func (s *Shard) approveCompaction(seen dc.Index, worth bool) (approved *generati
 	if g != s.gen || s.paused || g.db == nil {
 		return nil, true
 	}
-	b, freeBytes := &g.garbage, s.freeBytes()
+	b, freeBytes := &g.garbage, s.usableBytesLocked()
 	// Badger removes the tables that it merges only when it has written the new ones, and one merge can span them all.
-	if all, _ := g.levelBytes(); worth && freeBytes >= compactionSlots*all {
+	if all, _ := g.levelBytes(); worth && s.freeBytes() >= compactionSlots*all {
 		return g, false
 	}
 	if b.survey.upTo != upTo || b.survey.neededBytes <= freeBytes && b.surveyed != upTo {

@@ -125,3 +125,74 @@ func TestAFullNodeCompactsOnlyWhatFitsAndFreesSpace(t *testing.T) {
 	awaitGarbage(t, "the compaction never begins", func() bool { return !s.compactGarbage(s.Applied()) })
 	awaitEmptyTables(t, s)
 }
+
+func TestAFullNodeUsesItsBallastToReclaim(t *testing.T) {
+	t.Parallel()
+	disk, cfg := fullDisk(t)
+	cfg.ReleasableBytes = func() int64 { return 24 * dc.MiB }
+	cfg.Release = disk.freeBytes.Store
+	s := openUncollected(t, cfg)
+	fillTables(t, s, 200_000)
+	disk.freeBytes.Store(16 * dc.MiB)
+	if s.compactGarbage(s.Applied()); disk.freeBytes.Load() != 16*dc.MiB {
+		t.Fatal("ballast was released although there is no garbage")
+	}
+	applyNext(s, "clear k")
+	awaitGarbage(t, "the compaction never begins", func() bool { return !s.compactGarbage(s.Applied()) })
+	awaitEmptyTables(t, s)
+	if disk.freeBytes.Load() < mergeSpaceBytes {
+		t.Error("the compaction ran without the space that it may need")
+	}
+}
+
+// startLargeMerge has Badger begin a merge of 15 MB on a disk that has space for two of the new tables.
+func startLargeMerge(t *testing.T) *Shard {
+	cfg := testConfig(t)
+	var tables atomic.Int64
+	var short atomic.Bool
+	cfg.Full, cfg.hooks.mergeRetry = short.Load, time.Millisecond
+	cfg.hooks.freeBytes = func() int64 {
+		if short.Load() || calledFrom("awaitSpace") && tables.Add(1) > 2 {
+			short.Store(true)
+			return mergeSpaceBytes - dc.MiB
+		}
+		return dc.GiB
+	}
+	s := mustOpen(t, t.TempDir(), cfg)
+	s.collector.alarm.stop()
+	applyNext(s, "set other 1")
+	for round := range wakeTables {
+		for i := round; i < 150; i += wakeTables {
+			applyNext(s, fmt.Sprintf("big k%d 100000", i))
+		}
+		reopenNow(t, s, round == wakeTables-1) // each round fits into one memtable, so no merge begins earlier
+	}
+	awaitGarbage(t, "no merge waits for space", short.Load)
+	return s
+}
+
+func TestAMergeThatWaitsForSpaceDoesNotKeepDeletedRows(t *testing.T) {
+	t.Parallel()
+	s := startLargeMerge(t)
+	defer mustClose(t, s)
+	applyNext(s, "clear k")
+	awaitGarbage(t, "the compaction never begins", func() bool { return !s.compactGarbage(s.Applied()) })
+	awaitEmptyTables(t, s)
+}
+
+func TestClosingAbandonsAMergeThatWaitsForSpace(t *testing.T) {
+	t.Parallel()
+	s := startLargeMerge(t)
+	first := filesLike(t, s.dir, "db-1/*.sst")[0]
+	mustClose(t, s)
+	if left := filesLike(t, s.dir, "db-1/*.sst"); left[0] != first || tableBytes(s.dir) > 16_000_000 {
+		t.Errorf("the merge was finished, or has left its tables: %v", left)
+	}
+	s = mustOpen(t, s.dir, testConfig(t))
+	defer mustClose(t, s)
+	for i := range 150 {
+		if got := len(value(t, s, fmt.Sprint("k", i))); got != 100000 {
+			t.Fatalf("row %d has %d bytes", i, got)
+		}
+	}
+}

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"syscall"
 	"time"
 
 	"github.com/dgraph-io/badger/v4"
@@ -49,17 +48,19 @@ func (l *badgerLog) refused(cause error, created int) {
 	}
 }
 
-// awaitSpace pauses a merge that is about to create a table on a nearly full disk, unless writes or Close wait for it.
-// What is left there is needed to delete, and a table that does not fit kills the process.
+// awaitSpace pauses a worker of a merge that is about to create a table on a nearly full disk, unless writes wait for
+// it. What is left there is needed to delete, and a table that does not fit kills the process. If the database is
+// closed meanwhile, the merge is abandoned, and awaitSpace does not return.
 func (l *badgerLog) awaitSpace() {
-	for db := l.db.Load(); db != nil && !db.IsClosed() && db.Opts().NumCompactors > 0; {
-		var disk syscall.Statfs_t
-		levels := db.Levels()
-		needed := uint64(max(mergeSpaceBytes, mergeSpaceBytes/tableBytesMax*levels[len(levels)-1].TargetFileSize))
-		if syscall.Statfs(l.path, &disk) != nil || disk.Bavail*uint64(disk.Bsize) >= needed || level0Full(db) {
-			break
+	if db := l.db.Load(); db != nil && db.Opts().NumCompactors > 0 && l.mustPause(db) {
+		l.paused.Add(1)
+		defer l.paused.Add(-1)
+		for again := true; again; again = l.mustPause(db) {
+			if db.IsClosed() {
+				l.abandonMerge()
+			}
+			time.Sleep(cmp.Or(l.cfg.hooks.mergeRetry, mergeRetry))
 		}
-		time.Sleep(cmp.Or(l.cfg.hooks.mergeRetry, mergeRetry))
 	}
 	if l.cfg.MakeRoom != nil {
 		if err := l.cfg.roomForTables(l.db.Load(), forcedMergeTables); err != nil {
@@ -67,6 +68,16 @@ func (l *badgerLog) awaitSpace() {
 		}
 	}
 }
+
+func (l *badgerLog) mustPause(db *badger.DB) bool {
+	levels := db.Levels()
+	needed := max(mergeSpaceBytes, mergeSpaceBytes/tableBytesMax*levels[len(levels)-1].TargetFileSize)
+	free, known := l.cfg.measureFree(l.path)
+	return known && free < needed && !level0Full(db)
+}
+
+// hasPausedMerge tells whether a merge waits for space. It does not delay closing, which removes its new tables.
+func hasPausedMerge(db *badger.DB) bool { return db.Opts().Logger.(*badgerLog).paused.Load() > 0 }
 
 // level0Full tells whether Badger writes no further memtable until level 0 is merged.
 func level0Full(db *badger.DB) bool {

@@ -49,6 +49,8 @@ type Config struct {
 	MakeRoom func() error
 	// ReleasableBytes, if set, returns how much MakeRoom can still free.
 	ReleasableBytes func() int64
+	// Release, if set, frees of that until the disk has so many bytes free.
+	Release func(freeBytes int64)
 	// Full, if set, tells whether the node lacks space, inodes or descriptors. An idle shard then leaves its files as
 	// they are, since closing and opening them takes all three, unless that frees space; see reclaim.go.
 	Full func() bool

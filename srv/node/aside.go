@@ -76,8 +76,8 @@ func (r *replicas) tryShard(m *member, dir string, alone bool) (err error) {
 	m.shard, err = storage.Open(dir, m.kind.Machine(), storage.Config{
 		Log: r.log.With("group", m.id.String()), CacheBytes: m.kind.CacheBytes, WriteAfter: m.kind.WriteAfter,
 		BootID: r.bootID, MakeRoom: r.makeRoom, Full: r.full, NearlyFull: r.nearlyFull,
-		ReleasableBytes: r.ballastBytes,
-		MemoryBytes:     debug.SetMemoryLimit(-1), // only reads the limit, which dcd derives from the machine
+		ReleasableBytes: r.ballastBytes, Release: r.release,
+		MemoryBytes: debug.SetMemoryLimit(-1), // only reads the limit, which dcd derives from the machine
 		Fatal: func(err error) {
 			if used.Load() {
 				r.fatal(err)

@@ -208,7 +208,8 @@ func (n *Node) open() (net.Listener, error) {
 		self: n.id.Node, dir: filepath.Join(n.cfg.Dir, groupsDir), host: host, lead: care.lead, timed: n.clock.ready, grow: n.mayGrow, fatal: n.cfg.Fatal, log: n.log, open: map[dc.GroupID]*member{},
 		bootID: n.cfg.BootID, incarnations: n.directory.allowsIncarnations, greeter: n.greeter,
 		kinds: map[string]replica.Kind{}, makeRoom: n.space.makeRoom, ballastBytes: n.space.ballastBytes,
-		full: n.space.isFull, nearlyFull: n.space.isNearlyFull,
+		release: n.space.release,
+		full:    n.space.isFull, nearlyFull: n.space.isNearlyFull,
 	}
 	n.metrics.watch(n)
 	both := registrars{n.server, carried, n.local}

@@ -41,6 +41,7 @@ type replicas struct {
 	incarnations dc.Gate      // see [directory.allowsIncarnations]
 	makeRoom     func() error // optional: see storage.Config.MakeRoom
 	ballastBytes func() int64 // optional: see storage.Config.ReleasableBytes
+	release      func(int64)  // optional: see storage.Config.Release
 	full         func() bool  // optional: see storage.Config.Full
 	nearlyFull   func() bool  // optional: see storage.Config.NearlyFull
 	greeter      *greeter     // optional: knows whether the node was started from an old copy

@@ -235,6 +235,19 @@ func (s *space) makeRoom() error {
 	return nil
 }
 
+// release deletes ballast until so many bytes are free, or none is left.
+func (s *space) release(freeBytes int64) {
+	s.mu.Lock()
+	for {
+		d, err := measureDisk(s.dir, s.reserve)
+		if err != nil || int64(d.free.bytes) >= freeBytes || !s.ballast.release() {
+			break
+		}
+	}
+	s.mu.Unlock()
+	_ = s.measure(false) // watch reports what fails
+}
+
 // awaitSteady gives a program that is filling the disk the time to fail. It would otherwise go on with the ballast.
 func (s *space) awaitSteady(before disk) {
 	for range steadyLooks {

@@ -49,6 +49,11 @@ func TestTheBallastOutlastsAProgramThatFillsTheDisk(t *testing.T) {
 		t.Fatalf("%d bytes are free for a write: %v", s.state.Load().free.bytes, err)
 	}
 
+	s.release(24 * dc.MiB)
+	if now := s.state.Load(); now.free.bytes < 24*dc.MiB || now.ballast.bytes == 0 {
+		t.Fatalf("%d bytes are free for a compaction, and %d of ballast are left", now.free.bytes, now.ballast.bytes)
+	}
+
 	for s.state.Load().ballast.inodes > 0 {
 		_ = s.makeRoom()
 		fill()
