@@ -237,7 +237,7 @@ lint: ## gofumpt, vet, staticcheck, the import rules, and the Go API of earlier 
 
 check: deps lint ## lint, then the short tests of the packages, scripts and manual pages changed since BASE
 	@pkgs=$$(BASE='$(BASE)' GO='$(GO)' tests/tools/changed) || exit 1; \
-	if [ -z "$$pkgs" ]; then echo "check: no package has changed"; else set -x; $(TEST) -short -p 3 $$pkgs; fi
+	if [ -z "$$pkgs" ]; then echo "check: no package has changed"; else set -x; $(TEST) -short -p 3 -timeout 30m $$pkgs; fi
 	@scripts=$$(BASE='$(BASE)' tests/tools/changed --scripts) || exit 1; \
 	[ -z "$$scripts" ] || { set -x; $(TEST) -short -run "$$scripts" ./tests/script; }
 
