@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"strings"
+	"sync"
 	"time"
 
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
@@ -46,7 +47,16 @@ func pullImage(ctx context.Context, env *Env, ref string, o pullOptions) (none p
 	}
 	o.Credentials = cmp.Or(o.Credentials, dockerConfig(env))
 	line := newProgressLine(env)
+	var printing sync.Mutex
+	o.Warn = func(text string) {
+		printing.Lock()
+		defer printing.Unlock()
+		line.clear()
+		fmt.Fprintf(env.Stderr, "dcctl: %s%s: %s\n", warningPrefix, ref, text)
+	}
 	o.Progress = func(done, total int64) {
+		printing.Lock()
+		defer printing.Unlock()
 		line.show(int((done+dc.MiB-1)/dc.MiB), int((total+dc.MiB-1)/dc.MiB), "MiB of "+ref)
 	}
 	img, err := store.Pull(ctx, parsed, o)
@@ -112,7 +122,7 @@ func runImagePull(ctx context.Context, env *Env, opts any, args []string) error 
 
 // pullForJob prints only the digest, or the error. Either is short enough to be reported with the end of the task.
 func pullForJob(ctx context.Context, env *Env, store pull.Store, ref imagestore.Ref, o pullOptions) error {
-	o.Policy = pull.IfMissing
+	o.Policy, o.Unattended = pull.IfMissing, true
 	img, err := store.Pull(ctx, ref, o)
 	if errors.Is(err, pull.ErrDenied) {
 		err = fmt.Errorf("%w; run dcctl image pull, or name a secret in pull-secret", err)

@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
-	"strconv"
 	"time"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -92,26 +91,15 @@ func (e *exporter) post(ctx context.Context, body []byte) exportReply {
 	answer, _ := io.ReadAll(io.LimitReader(reply.Body, 64*dc.KiB)) // the status has said whether it was taken
 	if reply.StatusCode/100 != 2 {
 		return exportReply{
-			err:   fmt.Errorf("the collector answered %s", reply.Status),
-			retry: slices.Contains(retriedStatuses, reply.StatusCode), retryAfter: retryAfter(reply.Header),
+			err:        fmt.Errorf("the collector answered %s", reply.Status),
+			retry:      slices.Contains(retriedStatuses, reply.StatusCode),
+			retryAfter: min(retry.After(reply.Header.Get("Retry-After")), maxRetryAfter),
 		}
 	}
 	if rejected, why := partialSuccess(answer); rejected > 0 {
 		return exportReply{rejected: rejected, err: fmt.Errorf("the collector rejected %d: %.200q", rejected, why)}
 	}
 	return exportReply{}
-}
-
-// retryAfter reads seconds or a date.
-func retryAfter(h http.Header) time.Duration {
-	text := h.Get("Retry-After")
-	if seconds, err := strconv.ParseUint(text, 10, 32); err == nil {
-		return min(time.Duration(seconds)*time.Second, maxRetryAfter)
-	}
-	if at, err := http.ParseTime(text); err == nil {
-		return min(time.Until(at), maxRetryAfter)
-	}
-	return 0
 }
 
 // partialSuccess decodes an ExportTraceServiceResponse.

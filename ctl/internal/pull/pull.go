@@ -40,11 +40,21 @@ type Options struct {
 	Architectures []string
 	PlainHTTP     bool
 	Credentials   string // the path of a file in the format of Docker's config.json, which need not exist
-	Mirror        string // a URL to use in place of Docker Hub
+	Mirror        string // "URL" is asked before Docker Hub, and "URL only" in its place
+	Unattended    bool   // nobody waits, so a registry that does not answer gets minutes to come back
+	// Warn is told of long waits and of a failed mirror. It may be called concurrently. Optional.
+	Warn func(text string)
 	// Progress gets the bytes of the layers that the store lacked. It is not called concurrently. Optional.
 	Progress func(doneBytes, totalBytes int64)
 
 	stall, pause time.Duration // for tests
+	hub          string        // for tests: the host of Docker Hub
+}
+
+func (o *Options) warn(text string) {
+	if o.Warn != nil {
+		o.Warn(text)
+	}
 }
 
 // An Image is in a store.
@@ -73,12 +83,7 @@ func (s Store) Pull(ctx context.Context, ref imagestore.Ref, o Options) (*Image,
 			return img, err
 		}
 	}
-	from, err := newSource(ref, &o)
-	if err != nil {
-		return nil, err
-	}
-	defer from.transport.CloseIdleConnections()
-	return (&download{store: s, from: from, options: &o}).run(ctx, ref)
+	return s.fetch(ctx, ref, &o)
 }
 
 // find returns an image that is complete for these architectures.
@@ -125,7 +130,7 @@ type download struct {
 }
 
 func (d *download) run(ctx context.Context, ref imagestore.Ref) (*Image, error) {
-	root, rootText, err := d.from.resolve(ctx, ref)
+	root, rootText, err := d.from.resolve(ctx, ref, d.store)
 	if err != nil {
 		return nil, err
 	}

@@ -104,11 +104,11 @@ func TestFaultsOfTheRegistry(t *testing.T) {
 		want   string
 	}{
 		"busy":       {4, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(429) }, "<nil>"},
-		"down":       {100, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(503) }, "after 5 attempts"},
+		"down":       {100, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(503) }, "after 16 attempts"},
 		"denied":     {1, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(403) }, "denies access"},
 		"cut":        {1, func(w http.ResponseWriter, _ *http.Request) { cut(w, true) }, "<nil>"},
 		"cut twice":  {2, func(w http.ResponseWriter, _ *http.Request) { cut(w, false) }, "<nil>"},
-		"always cut": {100, func(w http.ResponseWriter, _ *http.Request) { cut(w, false) }, "after 5 attempts"},
+		"always cut": {100, func(w http.ResponseWriter, _ *http.Request) { cut(w, false) }, "after 16 attempts"},
 		"forged":     {1, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "9876543210") }, "that digest"},
 	} {
 		t.Run(name, func(t *testing.T) {

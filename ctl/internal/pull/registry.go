@@ -11,8 +11,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"path"
-	"strings"
+	"sync/atomic"
 	"time"
 
 	oci "github.com/opencontainers/image-spec/specs-go/v1"
@@ -28,13 +27,16 @@ import (
 	"missingos/srv/dc/retry"
 )
 
-const dockerHub = "docker.io"
-
 // A source is a repository of a registry.
 type source struct {
 	repo         *remote.Repository
 	transport    *http.Transport
 	stall, pause time.Duration
+	options      *Options
+	hasFallback  bool
+
+	answered  atomic.Bool  // some request has had an answer
+	notBefore atomic.Int64 // by the last Retry-After, in Unix nanoseconds
 }
 
 // A permanent error would happen again.
@@ -42,21 +44,13 @@ type permanent struct{ error }
 
 func (p permanent) Unwrap() error { return p.error }
 
-func newSource(ref imagestore.Ref, o *Options) (*source, error) {
-	host, name, _ := strings.Cut(ref.Name, "/")
-	plain := o.PlainHTTP
-	if host == dockerHub && o.Mirror != "" {
-		u, err := url.Parse(o.Mirror)
-		if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-			return nil, fmt.Errorf("the mirror %.80q is not a URL such as https://mirror.example", o.Mirror)
-		}
-		host, name, plain = u.Host, path.Join(strings.Trim(u.Path, "/"), name), u.Scheme == "http"
-	}
+func newSource(at origin, o *Options) (*source, error) {
 	s := &source{
+		options: o, hasFallback: at.hasFallback,
 		transport: http.DefaultTransport.(*http.Transport).Clone(),
 		stall:     cmp.Or(o.stall, dc.PullStallTimeout), pause: cmp.Or(o.pause, time.Second/2),
 	}
-	client := &auth.Client{Client: &http.Client{Transport: s.transport}, Cache: auth.NewCache()}
+	client := &auth.Client{Client: &http.Client{Transport: s}, Cache: auth.NewCache()}
 	client.SetUserAgent("dcctl")
 	if o.Credentials != "" {
 		store, err := credentials.NewStore(o.Credentials, credentials.StoreOptions{})
@@ -66,14 +60,44 @@ func newSource(ref imagestore.Ref, o *Options) (*source, error) {
 		client.Credential = credentials.Credential(store)
 	}
 	s.repo = &remote.Repository{
-		Client: client, Reference: registry.Reference{Registry: host, Repository: name}, PlainHTTP: plain,
+		Client: client, Reference: registry.Reference{Registry: at.host, Repository: at.name}, PlainHTTP: at.plainHTTP,
 	}
 	return s, nil
 }
 
+// RoundTrip notes what the library's errors leave out of an answer.
+func (s *source) RoundTrip(r *http.Request) (*http.Response, error) {
+	answer, err := s.transport.RoundTrip(r)
+	if err != nil {
+		return nil, err
+	}
+	s.answered.Store(true)
+	if wait := retry.After(answer.Header.Get("Retry-After")); wait > 0 && answer.StatusCode >= 400 {
+		s.notBefore.Store(time.Now().Add(wait).UnixNano())
+	}
+	return answer, nil
+}
+
+// requestedWait is what is left of the last Retry-After.
+func (s *source) requestedWait() time.Duration { return time.Until(time.Unix(0, s.notBefore.Load())) }
+
 // resolve fetches the manifest or index that a reference names. It is the first call, and settles the protocol.
-func (s *source) resolve(ctx context.Context, ref imagestore.Ref) (root oci.Descriptor, text []byte, err error) {
+// If the store may have it, HEAD is tried first, which Docker Hub does not count as a pull.
+func (s *source) resolve(
+	ctx context.Context, ref imagestore.Ref, store Store,
+) (root oci.Descriptor, text []byte, err error) {
+	_, missing := store.find(ref, s.options.Architectures)
 	fetch := func(ctx context.Context, _ func()) error {
+		if missing == nil {
+			d, err := s.repo.Resolve(ctx, cmp.Or(ref.Digest.String(), ref.Tag))
+			if err == nil {
+				root = oci.Descriptor{MediaType: d.MediaType, Digest: cmp.Or(ref.Digest, d.Digest), Size: d.Size}
+				text, err = store.read(root)
+			}
+			if err == nil || s.requestedWait() > 0 { // otherwise GET has the manifest, or the reason
+				return err
+			}
+		}
 		d, body, err := s.repo.FetchReference(ctx, cmp.Or(ref.Digest.String(), ref.Tag))
 		if err != nil {
 			return err
@@ -156,7 +180,7 @@ func (p progressed) Unwrap() error { return p.error }
 // retry runs a request until it succeeds or has failed too often in a row. It cancels an attempt that does not call
 // alive for a while. The library's own retries would cover neither of these for the body of an answer.
 func (s *source) retry(ctx context.Context, attempt func(ctx context.Context, alive func()) error) error {
-	backoff := retry.Backoff{First: s.pause, Max: 16 * s.pause}
+	backoff := retry.Backoff{First: s.pause, Max: 60 * s.pause}
 	for failures := 1; ; failures++ {
 		once, cancel := context.WithCancel(ctx)
 		watchdog := time.AfterFunc(s.stall, cancel)
@@ -178,13 +202,31 @@ func (s *source) retry(ctx context.Context, attempt func(ctx context.Context, al
 		case stalled:
 			err = fmt.Errorf("the registry has sent nothing for %v", s.stall)
 		}
-		if failures == dc.MaxPullAttempts {
+		if failures >= s.maxAttempts() {
 			return fmt.Errorf("after %d attempts: %w", failures, s.explain(err))
 		}
-		if !backoff.Wait(ctx) {
+		wait := max(backoff.Next(), s.requestedWait())
+		if wait > dc.MaxPullRetryAfter || s.hasFallback && wait > backoff.Max {
+			return fmt.Errorf("try again in %v: %w", wait.Round(time.Minute), s.explain(err))
+		}
+		if wait >= noticedWait {
+			s.options.warn(fmt.Sprintf("trying again in %v: %v", wait.Round(time.Second), s.explain(err)))
+		}
+		if !retry.Sleep(ctx, wait) {
 			return context.Cause(ctx)
 		}
 	}
+}
+
+// noticedWait is the shortest wait of which the user is told.
+const noticedWait = 5 * time.Second
+
+// maxAttempts is low if a person waits for a registry that has never answered, since its address may be wrong.
+func (s *source) maxAttempts() int {
+	if !s.hasFallback && (s.options.Unattended || s.answered.Load()) {
+		return dc.MaxLongPullAttempts
+	}
+	return dc.MaxPullAttempts
 }
 
 func isTransient(err error) bool {
@@ -203,14 +245,19 @@ func isTransient(err error) bool {
 }
 
 // ErrDenied is the error of a registry that wants other credentials.
-var ErrDenied = errors.New("the registry denies access: the repository does not exist, or needs other credentials")
+var ErrDenied = errors.New("the registry denies access")
 
 func (s *source) explain(err error) error {
+	const usualCause = "the repository does not exist, or needs other credentials"
 	answer, answered := errors.AsType[*errcode.ErrorResponse](err)
 	switch {
+	case answered && answer.StatusCode == http.StatusForbidden && len(answer.Errors) > 0:
+		return fmt.Errorf("%w: %.160q", ErrDenied, answer.Errors[0].Message)
+	case answered && answer.StatusCode == http.StatusUnauthorized && len(answer.Errors) > 0:
+		return fmt.Errorf("%w: %s: %.100q", ErrDenied, usualCause, answer.Errors[0].Message)
 	case errors.Is(err, auth.ErrBasicCredentialNotFound),
 		answered && (answer.StatusCode == http.StatusUnauthorized || answer.StatusCode == http.StatusForbidden):
-		return ErrDenied
+		return fmt.Errorf("%w: %s", ErrDenied, usualCause)
 	case answered && len(answer.Errors) > 0:
 		return fmt.Errorf("the registry answers with status %d: %.200q", answer.StatusCode, answer.Errors.Error())
 	case answered:

@@ -18,7 +18,7 @@ import (
 // Paths below /dc/data.
 const (
 	Root       = ".images"        // holds the stores, and belongs to root
-	MirrorFile = Root + "/mirror" // the URL of a registry that is asked in place of Docker Hub
+	MirrorFile = Root + "/mirror" // the URL of a registry that is asked before Docker Hub
 )
 
 // Dir returns the store of a user, below /dc/data.
