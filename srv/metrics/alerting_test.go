@@ -414,6 +414,10 @@ func TestOnlyNodesThatMayHaveSamplesMakeAnAnswerPartial(t *testing.T) {
 
 func TestThereAreNoRulesOrReceiversUntilTheUpgradeIsFinalized(t *testing.T) {
 	s := withAlerting(t)
+	s.env.Formats = dc.Formats{}.With(dc.Format014, func() error { return dc.Unsupported })
+	if err := s.NotifyFile().Write(root, []byte("teams http://127.0.0.1:1"), true); !errors.Is(err, dc.Unsupported) {
+		t.Errorf("a chat service beside 0.13: %v", err)
+	}
 	s.env.Format013 = func() error { return dc.Unsupported }
 	for _, f := range []AlertingFile{s.RuleFile("f"), s.NotifyFile()} {
 		if err := f.Write(root, nil, false); !errors.Is(err, dc.Unsupported) {

@@ -16,6 +16,8 @@ const (
 	nodeLabel = "node"
 	jobLabel  = history.JobLabel
 	taskLabel = "task"
+
+	instanceLabel = "instance"
 )
 
 // A family is one of this package's metrics.

@@ -132,6 +132,8 @@ func (s *scraper) add(result *scrape, t Task, text []byte, err error) bool {
 		families, err = parsePage(text)
 	}
 	target := []*dto.LabelPair{
+		// Prometheus uses the address, but that changes with each start, and private networks share theirs.
+		{Name: new(instanceLabel), Value: new(fmt.Sprintf("%s/%d", t.Job, t.Index))},
 		{Name: new(jobLabel), Value: &t.Job},
 		{Name: new(nodeLabel), Value: &s.node},
 		{Name: new(taskLabel), Value: new(strconv.Itoa(int(t.Index)))},
@@ -208,6 +210,10 @@ func relabel(family string, m *dto.Metric, target []*dto.LabelPair) (key string,
 		if name := l.GetName(); name == jobLabel || name == nodeLabel || name == taskLabel {
 			l.Name = new("exported_" + name)
 		}
+	}
+	isInstance := func(l *dto.LabelPair) bool { return l.GetName() == instanceLabel }
+	if slices.ContainsFunc(m.Label, isInstance) { // it grants no right, and queries for 0.13 rely on it
+		target = slices.DeleteFunc(slices.Clone(target), isInstance)
 	}
 	m.Label = append(m.Label, target...)
 	slices.SortFunc(m.Label, func(a, b *dto.LabelPair) int { return strings.Compare(a.GetName(), b.GetName()) })

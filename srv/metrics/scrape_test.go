@@ -43,6 +43,7 @@ const hostile = `good{job="other",node="n9",task="7",empty=""} 1 12345
 good{job="other",node="n9",task="7"} 2
 dc_node_up{node="n2"} 0
 up 5
+own{instance="db"} 4
 # TYPE dc histogram
 dc_count 1
 twice{job="a",exported_job="b"} 1
@@ -58,12 +59,13 @@ func TestTaskCannotForgeSeries(t *testing.T) {
 	text := hostile + `long{text="` + strings.Repeat("x", MaxSeriesBytes) + "\"} 1\n"
 	result := testScraper(Settings{}).scrapeAll(t.Context(), []Task{{Job: "web", Index: 3, Port: answering(t, text)}})
 	want := []string{
-		`{__name__="up", job="web", node="n1", task="3"} 1`,
+		`{__name__="up", instance="web/3", job="web", node="n1", task="3"} 1`,
 		`{__name__="good", exported_job="other", exported_node="n9", exported_task="7", ` +
-			`job="web", node="n1", task="3"} 1`,
-		`{__name__="took", job="web", node="n1", quantile="0.5", task="3"} 3`,
-		`{__name__="took_sum", job="web", node="n1", task="3"} 6`,
-		`{__name__="took_count", job="web", node="n1", task="3"} 2`,
+			`instance="web/3", job="web", node="n1", task="3"} 1`,
+		`{__name__="own", instance="db", job="web", node="n1", task="3"} 4`,
+		`{__name__="took", instance="web/3", job="web", node="n1", quantile="0.5", task="3"} 3`,
+		`{__name__="took_sum", instance="web/3", job="web", node="n1", task="3"} 6`,
+		`{__name__="took_count", instance="web/3", job="web", node="n1", task="3"} 2`,
 	}
 	if diff := cmp.Diff(seriesOf(result), want); diff != "" {
 		t.Error(diff)
@@ -93,7 +95,8 @@ func TestPagesThatExportersWriteAreScraped(t *testing.T) {
 		result := testScraper(Settings{}).scrapeAll(t.Context(), []Task{{Job: "web", Port: answering(t, text)}})
 		var got []string
 		for _, s := range flatten(result.families.sorted()) {
-			own := labels.NewBuilder(s.Labels).Del(model.MetricNameLabel, jobLabel, nodeLabel, taskLabel).Labels()
+			own := labels.NewBuilder(s.Labels).Del(model.MetricNameLabel, jobLabel, nodeLabel, taskLabel).
+				Del(instanceLabel).Labels()
 			name := s.Labels.Get(model.MetricNameLabel) + strings.TrimSuffix(own.String(), "{}")
 			got = append(got, fmt.Sprint(name, " ", s.Value))
 		}

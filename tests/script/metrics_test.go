@@ -51,7 +51,8 @@ test -s metrics/alerts
 status=0; out=$(dcctl alerts --json) || status=$?
 [ $status = 3 ]
 grep -q '"name":"restart-loop","subject":"NAME-loop"' <<< "$out"`)
-	as(`soon 'grep -q "^sold_total{exported_job=\"x\",job=\"NAME\",node=\"n.\",task=\"0\"} 42$" metrics/jobs/NAME'
+	as(`export labels='exported_job="x",instance="NAME/0",job="NAME",node="n.",task="0"'
+soon 'grep -q "^sold_total{$labels} 42$" metrics/jobs/NAME'
 grep -q '^dc_job_memory_bytes{job="NAME",node="n."} [1-9]' metrics/jobs/NAME
 grep -q '^dc_job_desired_tasks{job="NAME"} 1$' metrics/jobs/NAME
 ls metrics/jobs | grep -qx NAME`)

@@ -2,6 +2,7 @@ package alerting
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -241,7 +242,7 @@ func (s *Service) announce(ctx context.Context, config *dcpb.AlertingConfig) {
 // apply makes a change in memory.
 func (s *Service) apply(who dc.Principal, config *dcpb.AlertingConfig, req *request) error {
 	if req.Notify {
-		return applyNotify(config, req)
+		return cmp.Or(s.checkKinds(req.Text), applyNotify(config, req))
 	}
 	if err := s.mayReplace(who, config, req.Name); err != nil {
 		return err

@@ -3,7 +3,6 @@ package alerting
 import (
 	"cmp"
 	"encoding/json"
-	"fmt"
 	"maps"
 	"slices"
 	"strconv"
@@ -57,9 +56,7 @@ func (s *Service) message(r receiver, events []event) []byte {
 	}
 	for i, e := range events {
 		a, outer := e.alert, outerLabels(e.alert)
-		line := Describe(a.File, outer, a.Annotations)
-		m.Text += chatEscapes.Replace(fmt.Sprintf("%s: %s %s %s: %s -- %s\n",
-			m.Status, line.Severity, line.Name, line.Subject, line.Problem, line.Action))
+		m.Text += chatEscapes.Replace(e.text())
 		outer["cluster"] = cmp.Or(outer["cluster"], s.env.Cluster)
 		sent := sentAlert{
 			Labels: withPlainNames(outer), Annotations: withPlainNames(a.Annotations),

@@ -10,7 +10,7 @@ import (
 	"missingos/srv/dc"
 )
 
-// The kinds of receivers.
+// The kinds of receivers, beside chats.
 const (
 	webhook      = "webhook"
 	alertmanager = "alertmanager"
@@ -44,8 +44,9 @@ func parseReceivers(text []byte) (receivers []receiver, _ error) {
 		if len(words) == 0 {
 			continue
 		}
-		if len(words) != 2 || words[0] != webhook && words[0] != alertmanager {
-			return nil, dc.Errorf(dc.Invalid, "", "", "line %d: expected `webhook URL` or `alertmanager URL`", i+1)
+		if _, isChat := chats[words[0]]; len(words) != 2 || !isChat && words[0] != webhook && words[0] != alertmanager {
+			return nil, dc.Errorf(dc.Invalid, "", "", "line %d: expected `webhook URL`, `alertmanager URL`, "+
+				"`slack URL`, `google-chat URL`, `discord URL` or `teams URL`", i+1)
 		}
 		u, err := url.Parse(words[1])
 		if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" {
@@ -53,6 +54,10 @@ func parseReceivers(text []byte) (receivers []receiver, _ error) {
 		}
 		if words[0] == alertmanager && !strings.HasSuffix(u.Path, alertmanagerPath) {
 			u = u.JoinPath(alertmanagerPath)
+		}
+		if query := u.Query(); words[0] == "discord" { // otherwise it reports success for a message that it drops
+			query.Set("wait", "true")
+			u.RawQuery = query.Encode()
 		}
 		hash := sha256.Sum256([]byte(words[0] + " " + u.String()))
 		r := receiver{id: hex.EncodeToString(hash[:8]), kind: words[0], url: u.String(), line: i + 1}
@@ -65,6 +70,17 @@ func parseReceivers(text []byte) (receivers []receiver, _ error) {
 		}
 	}
 	return receivers, nil
+}
+
+// checkKinds refuses receivers that a node of 0.13 does not know. It would send to none of the file.
+func (s *Service) checkKinds(text []byte) error {
+	receivers, _ := parseReceivers(text) // the write reports that
+	for _, r := range receivers {
+		if _, isChat := chats[r.kind]; isChat {
+			return s.env.Gates().Check(dc.Format014)
+		}
+	}
+	return nil
 }
 
 func (s *Service) receivers() []receiver {

@@ -30,6 +30,8 @@ const (
 	validity = 15 * time.Minute
 	// retryTicks is the longest wait before another attempt.
 	retryTicks = 6
+	// chatPause comes before each message to a chat service. Slack and Google Chat take one a second.
+	chatPause = time.Second
 )
 
 // A Failure is a receiver that has not taken the last notification.
@@ -148,7 +150,8 @@ func (s *Service) send(ctx context.Context, r receiver, wake <-chan struct{}) {
 			return
 		}
 		if s.noteOutcome(r, err); err != nil {
-			backoff.Wait(ctx)
+			answer, _ := errors.AsType[statusError](err)
+			retry.Sleep(ctx, max(backoff.Next(), answer.retryAfter))
 			continue
 		}
 		if backoff.Reset(); repeat {
@@ -166,7 +169,14 @@ func (s *Service) deliver(ctx context.Context, client *http.Client, r receiver, 
 		for n < min(len(events), batch) && events[n].told == events[0].told {
 			n++
 		}
-		switch err := post(ctx, client, r.url, s.message(r, events[:n])); {
+		var body []byte
+		if c, isChat := chats[r.kind]; isChat {
+			body, n = c.message(events[:n])
+			retry.Sleep(ctx, min(chatPause, s.tick))
+		} else {
+			body = s.message(r, events[:n])
+		}
+		switch err := post(ctx, client, r.url, body); {
 		case err == nil:
 			s.edit(func(l *ledger) { l.tell(r.id, events[:n]) })
 			events = events[n:]
@@ -183,16 +193,10 @@ func (s *Service) deliver(ctx context.Context, client *http.Client, r receiver, 
 	return refusal
 }
 
-// A statusError is an HTTP status other than 2xx.
-type statusError int
-
-func (e statusError) Error() string {
-	return fmt.Sprintf("it answers %d %s", int(e), http.StatusText(int(e)))
-}
-
 // refusesContent tells whether a request with other alerts may succeed.
 func refusesContent(err error) bool {
-	status, _ := errors.AsType[statusError](err)
+	answer, _ := errors.AsType[statusError](err)
+	status := answer.status
 	return status == http.StatusBadRequest || status == http.StatusRequestEntityTooLarge ||
 		status == http.StatusUnprocessableEntity
 }
@@ -226,9 +230,10 @@ func post(ctx context.Context, client *http.Client, address string, body []byte)
 		return errors.New(causeOf(err))
 	}
 	defer resp.Body.Close()
-	_, _ = io.CopyN(io.Discard, resp.Body, 4<<10) // so that the server does not see a reset
+	answer, _ := io.ReadAll(io.LimitReader(resp.Body, 4<<10)) // in any case, so that the server does not see a reset
 	if resp.StatusCode/100 != 2 {
-		return statusError(resp.StatusCode)
+		wait := min(retry.After(resp.Header.Get("Retry-After")), maxRetryAfter)
+		return statusError{resp.StatusCode, reasonIn(answer, req.URL), wait}
 	}
 	return nil
 }
