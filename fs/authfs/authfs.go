@@ -186,7 +186,7 @@ func (t *tree) ctlFile() synth.File {
 	return synth.Ctl("auth/ctl", synth.CtlSpec{
 		Commands: []synth.Command{
 			t.command("ctl", "mode", "open|enforce"),
-			t.command("ctl", "oidc", "ISSUER CLIENT|off"),
+			t.command("ctl", "oidc", "ISSUER CLIENT [KEY=VALUE ...]|off"),
 			{Name: "logout", Usage: "USER [NODE]", Do: t.logoutUser},
 			{Name: "remove", Usage: "USER [force]", Do: t.removeUser},
 		},
@@ -196,7 +196,8 @@ func (t *tree) ctlFile() synth.File {
 				text = []byte("mode enforce\n")
 			}
 			if p := t.Provider(); p.Issuer != "" {
-				text = fmt.Appendln(text, "oidc", p.Issuer, p.Client)
+				words := append([]string{"oidc", p.Issuer, p.Client}, p.Options()...)
+				text = fmt.Appendln(text, strings.Join(words, " "))
 			}
 			return text, nil
 		},

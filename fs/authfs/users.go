@@ -85,7 +85,8 @@ func (t *tree) userDir(name string) synth.Dir {
 		},
 		Settings: func(ctx context.Context) ([]byte, error) {
 			u, err := user(ctx)
-			if u.Subject != "" && u.Issuer == t.Provider().Issuer { // written back, another's would get this issuer
+			// Written back, the subject of another issuer would get this one.
+			if u.Subject != "" && u.Issuer == t.Provider().SubjectIssuer() {
 				return fmt.Appendln(settings(u), "oidc", u.Subject), err
 			}
 			return settings(u), err

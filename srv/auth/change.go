@@ -70,10 +70,14 @@ func (s *Service) change(ctx context.Context, l *leader, req *dcpb.AuthChangeReq
 	if st.format013 = s.cfg.Formats.Check(dc.Format013); st.format013 == nil {
 		st.trackWithdrawals(l.replica.Clock())
 	}
+	providerBefore := providerOf(st.auth)
 	if strings.HasPrefix(req.Path, account.ProtocolsDir) {
 		err = s.changeProtocol(ctx, l, st, req)
 	} else {
 		err = st.apply(req, p, s.cfg.Trees())
+	}
+	if now := providerOf(st.auth); err == nil && now != providerBefore {
+		err = s.checkProviderOptions(ctx, l, p, now)
 	}
 	if err == nil {
 		if err = st.checkLockout(); err == nil {

@@ -8,6 +8,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -15,6 +16,7 @@ import (
 	"missingos/srv/auth/internal/provider"
 	"missingos/srv/dc"
 	"missingos/srv/dc/account"
+	"missingos/srv/dc/policy"
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
 	"missingos/storage"
@@ -23,7 +25,46 @@ import (
 )
 
 func providerOf(a *command.MetaAuth) account.Provider {
-	return account.Provider{Issuer: a.OidcIssuer, Client: a.OidcClient}
+	return account.Provider{Issuer: a.OidcIssuer, Client: a.OidcClient}.WithOptions(a.OidcOptions)
+}
+
+// clientsOf is stored with a login, which ends when either client is replaced.
+func clientsOf(p account.Provider) string { return strings.TrimSpace(p.Client + " " + p.DeviceClient) }
+
+// registration returns the client for one of the two flows, with its secret.
+func (l *leader) registration(ctx context.Context, p account.Provider, device bool) (provider.Registration, error) {
+	client, name := provider.Registration{Issuer: p.Issuer, Client: p.Client, Claim: p.Claim}, p.SecretName
+	if device && p.DeviceClient != "" {
+		client.Client, name = p.DeviceClient, p.DeviceSecretName
+	}
+	if name == "" {
+		return client, nil
+	}
+	err := l.view(ctx, func(r storage.Reader) error {
+		secret, ok := meta.Secret(r, name)
+		if !ok {
+			return invalid("the client's secret is gone; an administrator can write it to /dc/auth/secrets/%s", name)
+		}
+		c, _ := meta.Cluster(r)
+		value, err := unseal(c, secret)
+		client.Secret = strings.TrimSpace(strings.TrimPrefix(string(value), "\ufeff"))
+		return err
+	})
+	return client, err
+}
+
+// checkProviderOptions refuses secrets that the caller may not use, since they are sent to the issuer that it names.
+func (s *Service) checkProviderOptions(ctx context.Context, l *leader, by dc.Principal, p account.Provider) error {
+	if len(p.Options()) == 0 {
+		return nil
+	}
+	if err := s.cfg.Formats.Check(dc.Format014); err != nil {
+		return err
+	}
+	return l.view(ctx, func(r storage.Reader) error {
+		_, err := unsealFor(r, policy.Subject(by), strings.Fields(p.SecretName+" "+p.DeviceSecretName))
+		return err
+	})
 }
 
 // leadingOIDC bounds a request for a step at the provider, and reads which provider that is.
@@ -72,15 +113,19 @@ func (s *Service) BeginOIDC(ctx context.Context, req *dcpb.AuthBeginOIDCRequest)
 		return nil, err
 	}
 	node := rpc.Principal(req.Header).Node
+	client, err := l.registration(ctx, p, req.RedirectUrl == "")
+	if err != nil {
+		return nil, err
+	}
 	if req.RedirectUrl != "" {
-		f, err := s.provider.BeginCode(ctx, p, req.RedirectUrl, func(v string) string { return s.nonce(node, v) })
+		f, err := s.provider.BeginCode(ctx, client, req.RedirectUrl, func(v string) string { return s.nonce(node, v) })
 		return &dcpb.AuthOIDCFlow{Url: f.URL, Secret: f.Verifier, State: f.State}, err
 	}
 	codes, err := l.deviceCodeCipher(ctx, node, req.LocalUid)
 	if err != nil {
 		return nil, err
 	}
-	f, err := s.provider.BeginDevice(ctx, p)
+	f, err := s.provider.BeginDevice(ctx, client)
 	sealed := hex.EncodeToString(codes.Seal(nil, nil, []byte(f.DeviceCode), nil))
 	return &dcpb.AuthOIDCFlow{
 		Url: f.URL, Secret: sealed, UserCode: f.UserCode, IntervalS: f.Interval, ExpiresInS: f.ExpiresIn,
@@ -148,15 +193,23 @@ func (s *Service) pollProvider(
 	if err != nil {
 		return "", provider.ErrOtherCaller
 	}
-	return s.provider.FinishDevice(ctx, p, string(code))
+	client, err := l.registration(ctx, p, true)
+	if err != nil {
+		return "", err
+	}
+	return s.provider.FinishDevice(ctx, client, string(code))
 }
 
 func (s *Service) finishCodeFlow(
-	ctx context.Context, _ *leader, p account.Provider, req *dcpb.AuthFinishOIDCRequest,
+	ctx context.Context, l *leader, p account.Provider, req *dcpb.AuthFinishOIDCRequest,
 ) (login *dcpb.AuthLogin, _ error) {
 	node := rpc.Principal(req.Header).Node
 	grant := account.CodeGrant{Code: req.Code, Verifier: req.Secret, RedirectURL: req.RedirectUrl}
-	subject, err := s.provider.FinishCode(ctx, p, grant, s.nonce(node, req.Secret))
+	client, err := l.registration(ctx, p, false)
+	if err != nil {
+		return nil, err
+	}
+	subject, err := s.provider.FinishCode(ctx, client, grant, s.nonce(node, req.Secret))
 	draft := func(r storage.Reader, now int64) (*command.MetaLogin, error) {
 		session := &command.MetaLogin{
 			ExpiresMs: now + dc.WebSessionLife.Milliseconds(), Web: &command.MetaWebSession{Origin: uint64(node)},
@@ -180,10 +233,10 @@ func describeIdentity(p account.Provider, subject string) string {
 func userWithIdentity(
 	r storage.Reader, p account.Provider, subject string, record *command.MetaLogin,
 ) (*command.MetaUser, error) {
-	identity := &command.MetaIdentity{Issuer: p.Issuer, Subject: subject}
+	identity := &command.MetaIdentity{Issuer: p.SubjectIssuer(), Subject: subject}
 	for u := range meta.Users(r, "") {
 		if proto.Equal(u.Identity, identity) {
-			record.User, record.Identity, record.OidcClient = u.Name, identity, p.Client
+			record.User, record.Identity, record.OidcClient = u.Name, identity, clientsOf(p)
 			return u, nil
 		}
 	}
@@ -196,7 +249,7 @@ func (st *state) setProvider(args []string) error {
 		return st.format013
 	}
 	p, err := account.ParseProvider(args)
-	st.auth.OidcIssuer, st.auth.OidcClient = p.Issuer, p.Client
+	st.auth.OidcIssuer, st.auth.OidcClient, st.auth.OidcOptions = p.Issuer, p.Client, p.Options()
 	return err
 }
 
@@ -213,7 +266,8 @@ func (st *state) setIdentity(u *command.MetaUser, subject string) error {
 	case !account.IsOIDCWord(subject):
 		return invalid("a subject has up to %d printable ASCII characters", account.MaxOIDCWord)
 	}
-	u.Identity, u.NeverHadKeys = &command.MetaIdentity{Issuer: st.auth.OidcIssuer, Subject: subject}, false
+	u.Identity = &command.MetaIdentity{Issuer: providerOf(st.auth).SubjectIssuer(), Subject: subject}
+	u.NeverHadKeys = false
 	for _, other := range st.users {
 		if other != u && proto.Equal(other.Identity, u.Identity) {
 			return dc.Errorf(dc.Exists, "", "", "subject %s belongs to user %s", subject, other.Name)

@@ -85,6 +85,26 @@ func TestASubjectIsThatOfOneIssuer(t *testing.T) {
 	})
 }
 
+func TestOptionsOfAProvider(t *testing.T) {
+	inWorld(t, func(w *world) {
+		const set = "ctl oidc https://a.example dc "
+		w.want(w.change(set+"secret=x"), dc.Invalid, "the options are")
+		w.want(w.change(set+"secret-name=x"), dc.NotFound, "there is no secret x")
+		w.want(w.change(set+"claim=email"), dc.Invalid, "another person")
+		w.must(w.change(set), w.change("users/ada/ctl oidc 1"), w.change(set+"claim=oid"))
+		w.want(w.s.leader.view(w.Context(), func(r storage.Reader) error {
+			_, err := userWithIdentity(r, providerOf(loadState(r).auth), "1", &command.MetaLogin{})
+			return err
+		}), dc.Denied, "no user has")
+
+		w.s.cfg.Formats = dc.Formats{}.With(dc.Format014, func() error {
+			return dc.Errorf(dc.Unsupported, "", "", "closed")
+		})
+		w.must(w.change(set))
+		w.want(w.change(set+"claim=oid"), dc.Unsupported, "closed")
+	})
+}
+
 func TestNothingOfSigningInIsStoredBeforeTheUpgradeIsFinalized(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.s.cfg.Formats = dc.Formats{}.With(dc.Format013, func() error {

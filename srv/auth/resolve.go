@@ -58,7 +58,7 @@ func (r resolver) checkProof(l *command.MetaLogin, u *command.MetaUser) error {
 	}
 	switch {
 	case l.Identity != nil:
-		if providerOf(r.auth()) != (account.Provider{Issuer: l.Identity.Issuer, Client: l.OidcClient}) ||
+		if p := providerOf(r.auth()); p.SubjectIssuer() != l.Identity.Issuer || clientsOf(p) != l.OidcClient ||
 			!proto.Equal(u.Identity, l.Identity) {
 			return denied("the provider, the user or its subject has been removed")
 		}

@@ -122,7 +122,7 @@ func (st *state) compile(now int64) error {
 		}
 	}
 	m := &dcpb.AuthRules{Version: old.Version, Enforce: st.auth.Enforce}
-	m.OidcIssuer, m.OidcClient = st.auth.OidcIssuer, st.auth.OidcClient
+	m.OidcIssuer, m.OidcClient, m.OidcOptions = st.auth.OidcIssuer, st.auth.OidcClient, st.auth.OidcOptions
 	for _, r := range append(rules, policy.AdminRule(admins)) {
 		rule := &dcpb.AuthRule{
 			Line: uint32(r.Line), Text: r.Text, Deny: r.Deny, All: r.All, Uids: r.UIDs, Job: r.Job, Path: r.Path,

@@ -77,6 +77,7 @@ type AuthRules struct {
 	Protocols     []*AuthProtocol        `protobuf:"bytes,6,rep,name=protocols,proto3" json:"protocols,omitempty"`     // behind the gate of 0.13, like the rest
 	OidcIssuer    string                 `protobuf:"bytes,7,opt,name=oidc_issuer,json=oidcIssuer,proto3" json:"oidc_issuer,omitempty"`
 	OidcClient    string                 `protobuf:"bytes,8,opt,name=oidc_client,json=oidcClient,proto3" json:"oidc_client,omitempty"`
+	OidcOptions   []string               `protobuf:"bytes,9,rep,name=oidc_options,json=oidcOptions,proto3" json:"oidc_options,omitempty"` // behind the gate of 0.14
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -165,6 +166,13 @@ func (x *AuthRules) GetOidcClient() string {
 		return x.OidcClient
 	}
 	return ""
+}
+
+func (x *AuthRules) GetOidcOptions() []string {
+	if x != nil {
+		return x.OidcOptions
+	}
+	return nil
 }
 
 // AuthProtocol tells the nodes when to fetch the settings of a foreign protocol.
@@ -2095,7 +2103,7 @@ const file_auth_service_proto_rawDesc = "" +
 	"\n" +
 	"\x12auth_service.proto\x12\x05dc.v1\x1a\fheader.proto\"9\n" +
 	"\x10AuthRulesRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xbe\x02\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xe1\x02\n" +
 	"\tAuthRules\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x18\n" +
 	"\aenforce\x18\x02 \x01(\bR\aenforce\x12%\n" +
@@ -2106,7 +2114,8 @@ const file_auth_service_proto_rawDesc = "" +
 	"\voidc_issuer\x18\a \x01(\tR\n" +
 	"oidcIssuer\x12\x1f\n" +
 	"\voidc_client\x18\b \x01(\tR\n" +
-	"oidcClient\"N\n" +
+	"oidcClient\x12!\n" +
+	"\foidc_options\x18\t \x03(\tR\voidcOptions\"N\n" +
 	"\fAuthProtocol\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x0e\n" +

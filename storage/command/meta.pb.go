@@ -2879,6 +2879,7 @@ type MetaAuth struct {
 	HadAuthorities bool                   `protobuf:"varint,7,opt,name=had_authorities,json=hadAuthorities,proto3" json:"had_authorities,omitempty"` // a user without keys may have logged in
 	OidcIssuer     string                 `protobuf:"bytes,8,opt,name=oidc_issuer,json=oidcIssuer,proto3" json:"oidc_issuer,omitempty"`
 	OidcClient     string                 `protobuf:"bytes,9,opt,name=oidc_client,json=oidcClient,proto3" json:"oidc_client,omitempty"`
+	OidcOptions    []string               `protobuf:"bytes,10,rep,name=oidc_options,json=oidcOptions,proto3" json:"oidc_options,omitempty"` // KEY=VALUE; behind the gate of 0.14
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -2974,6 +2975,13 @@ func (x *MetaAuth) GetOidcClient() string {
 		return x.OidcClient
 	}
 	return ""
+}
+
+func (x *MetaAuth) GetOidcOptions() []string {
+	if x != nil {
+		return x.OidcOptions
+	}
+	return nil
 }
 
 // MetaIdentity is somebody's account at an OpenID Connect provider.
@@ -4236,7 +4244,7 @@ const file_meta_proto_rawDesc = "" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05drops\x18\x03 \x01(\x04R\x05drops\x12\x15\n" +
-	"\x06in_use\x18\x04 \x01(\bR\x05inUse\"\xba\x02\n" +
+	"\x06in_use\x18\x04 \x01(\bR\x05inUse\"\xdd\x02\n" +
 	"\bMetaAuth\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x18\n" +
 	"\aenforce\x18\x02 \x01(\bR\aenforce\x12\x16\n" +
@@ -4248,7 +4256,9 @@ const file_meta_proto_rawDesc = "" +
 	"\voidc_issuer\x18\b \x01(\tR\n" +
 	"oidcIssuer\x12\x1f\n" +
 	"\voidc_client\x18\t \x01(\tR\n" +
-	"oidcClient\"@\n" +
+	"oidcClient\x12!\n" +
+	"\foidc_options\x18\n" +
+	" \x03(\tR\voidcOptions\"@\n" +
 	"\fMetaIdentity\x12\x16\n" +
 	"\x06issuer\x18\x01 \x01(\tR\x06issuer\x12\x18\n" +
 	"\asubject\x18\x02 \x01(\tR\asubject\"\x84\x02\n" +

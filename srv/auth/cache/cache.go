@@ -128,7 +128,8 @@ func (c *Cache) Protocol(name string) uint64 {
 func (c *Cache) Provider() account.Provider { return c.load().provider }
 
 func providerOf(rules *dcpb.AuthRules) account.Provider {
-	return account.Provider{Issuer: rules.GetOidcIssuer(), Client: rules.GetOidcClient()}
+	p := account.Provider{Issuer: rules.GetOidcIssuer(), Client: rules.GetOidcClient()}
+	return p.WithOptions(rules.GetOidcOptions())
 }
 
 // HasLogins tells whether somebody is logged in on this node.

@@ -20,14 +20,15 @@ func TestWhichIssuersAreAccepted(t *testing.T) {
 
 // The line that /dc/auth/ctl shows can be written back.
 func FuzzParseProvider(f *testing.F) {
-	f.Add("https://id.example", "dc")
-	f.Add("http://[::1]:80/", "a b")
-	f.Fuzz(func(t *testing.T, issuer, client string) {
-		p, err := ParseProvider([]string{issuer, client})
+	f.Add("https://id.example", "dc", "claim=oid secret-name=a device-client=tv")
+	f.Add("http://[::1]:80/", "a b", "")
+	f.Fuzz(func(t *testing.T, issuer, client, options string) {
+		p, err := ParseProvider(append([]string{issuer, client}, strings.Fields(options)...))
 		if err != nil {
 			return
 		}
-		if again, err := ParseProvider(strings.Fields(p.Issuer + " " + p.Client)); again != p || err != nil {
+		line := p.Issuer + " " + p.Client + " " + strings.Join(p.Options(), " ")
+		if again, err := ParseProvider(strings.Fields(line)); again != p || err != nil {
 			t.Errorf("%+v is read back as %+v, %v", p, again, err)
 		}
 	})

@@ -46,7 +46,7 @@ func TestWhatAProviderMayAnswer(t *testing.T) {
 		signature := encode(ed25519.Sign(key, []byte(signed)))
 		return fmt.Sprintf(`{"access_token": "x", "id_token": "%s.%s"}`, signed, signature)
 	}
-	c, p := New(time.Now), account.Provider{Issuer: server.URL, Client: "dc"}
+	c, p := New(time.Now), Registration{Issuer: server.URL, Client: "dc"}
 	for _, tc := range []struct {
 		answer string
 		want   error

@@ -1,5 +1,6 @@
-// An OpenID Connect provider on loopback with the public client "dc". Any name signs in with any password, and is the
-// subject. The arguments are the addresses of the pages. It prints its issuer, and ends when its input does.
+// An OpenID Connect provider on loopback with the public client "dc", and "web" and "tv", which have a secret and one
+// flow each. Any name signs in with any password, and is the subject. The arguments are the addresses of the pages.
+// It prints its issuer, and ends when its input does.
 
 import { generateKeyPairSync, randomUUID } from 'node:crypto';
 import { createServer } from 'node:http';
@@ -15,6 +16,18 @@ const provider = new Provider(issuer, {
     token_endpoint_auth_method: 'none',
     grant_types: ['authorization_code', 'urn:ietf:params:oauth:grant-type:device_code'],
     redirect_uris: process.argv.slice(2),
+  }, {
+    client_id: 'web',
+    client_secret: 'web+secret',
+    token_endpoint_auth_method: 'client_secret_post',
+    redirect_uris: process.argv.slice(2),
+  }, {
+    client_id: 'tv',
+    client_secret: 'tv+secret',
+    token_endpoint_auth_method: 'client_secret_post',
+    grant_types: ['urn:ietf:params:oauth:grant-type:device_code'],
+    response_types: [],
+    redirect_uris: [],
   }],
   features: { deviceFlow: { enabled: true } },
   pkce: { required: () => true },
