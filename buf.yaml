@@ -16,5 +16,6 @@ modules:
   - path: srv/recovery/recoverypb
   - path: srv/dc/restorepb
   - path: srv/svc/svcpb
+  - path: srv/internal/etcd/queuepb
 lint:
   use: [STANDARD]

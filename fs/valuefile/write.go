@@ -219,7 +219,7 @@ func (h *Handle) undo(ctx context.Context, cause error) {
 	var err error
 	switch old := w.previous; {
 	case w.made:
-		err = h.store.Remove(ctx, w.base.Revision)
+		err = h.store.Remove(client.WithReplacement(ctx, w.replacement), w.base.Revision)
 	case old.Revision != w.base.Revision:
 		_, err = h.store.Put(client.WithReplacement(ctx, w.replacement), Change{
 			How: client.KVReplace, Data: old.Data, Result: old.Data, Expires: old.Expires,

@@ -56,10 +56,16 @@ func (k *KeySpace) Put(ctx context.Context, r *command.KeyPutRequest) (*command.
 	return o.GetResponse().GetResponsePut(), err
 }
 
-// DeleteRange deletes keys in one revision.
+// DeleteRange deletes keys in one revision. A partial deletion is dc.Unsupported until the upgrade to 0.14 is
+// finalized.
 func (k *KeySpace) DeleteRange(
 	ctx context.Context, r *command.KeyDeleteRangeRequest,
 ) (*command.KeyDeleteRangeResponse, error) {
+	if r.GetPartial() || r.GetMaxModRevision() != 0 {
+		if err := k.lock.c.cfg.Formats.Check(dc.Format014); err != nil {
+			return nil, err
+		}
+	}
 	o, err := k.call(ctx, &command.KeyCall{Op: &command.KeyRequestOp{RequestDeleteRange: r}})
 	return o.GetResponse().GetResponseDeleteRange(), err
 }

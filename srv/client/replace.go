@@ -101,9 +101,12 @@ func (k *KV) RemoveIf(ctx context.Context, t Descriptor, key string, revision dc
 
 // RemoveIf removes a file that is at a version; dc.Conflict if it is at another.
 func (l *Lock) RemoveIf(ctx context.Context, path string, version dc.Revision) error {
+	undone := replacementOf(ctx).ident()
 	_, err := lockCall(ctx, l, true,
 		func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockChangeReply, error) {
-			return c.Remove(ctx, &dcpb.LockRemoveRequest{Header: h, Path: path, IfVersion: uint64(version)})
+			return c.Remove(ctx, &dcpb.LockRemoveRequest{
+				Header: h, Path: path, IfVersion: uint64(version), Replacement: undone,
+			})
 		})
 	return err
 }

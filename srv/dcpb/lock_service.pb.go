@@ -1173,6 +1173,7 @@ type LockRemoveRequest struct {
 	Dir           bool                   `protobuf:"varint,3,opt,name=dir,proto3" json:"dir,omitempty"`
 	IfVersion     uint64                 `protobuf:"varint,4,opt,name=if_version,json=ifVersion,proto3" json:"if_version,omitempty"`
 	Guard         *LockGuard             `protobuf:"bytes,5,opt,name=guard,proto3" json:"guard,omitempty"`
+	Replacement   uint64                 `protobuf:"varint,140,opt,name=replacement,proto3" json:"replacement,omitempty"` // the one that this removal undoes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1240,6 +1241,13 @@ func (x *LockRemoveRequest) GetGuard() *LockGuard {
 		return x.Guard
 	}
 	return nil
+}
+
+func (x *LockRemoveRequest) GetReplacement() uint64 {
+	if x != nil {
+		return x.Replacement
+	}
+	return 0
 }
 
 type LockRenameRequest struct {
@@ -3718,14 +3726,15 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x10LockBatchRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12.\n" +
 	"\x05batch\x18\x02 \x01(\v2\x18.dc.command.v1.LockBatchR\x05batch\x12\"\n" +
-	"\freplacements\x18\x03 \x03(\x06R\freplacements\"\xa7\x01\n" +
+	"\freplacements\x18\x03 \x03(\x06R\freplacements\"\xca\x01\n" +
 	"\x11LockRemoveRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x10\n" +
 	"\x03dir\x18\x03 \x01(\bR\x03dir\x12\x1d\n" +
 	"\n" +
 	"if_version\x18\x04 \x01(\x04R\tifVersion\x12&\n" +
-	"\x05guard\x18\x05 \x01(\v2\x10.dc.v1.LockGuardR\x05guard\"}\n" +
+	"\x05guard\x18\x05 \x01(\v2\x10.dc.v1.LockGuardR\x05guard\x12!\n" +
+	"\vreplacement\x18\x8c\x01 \x01(\x04R\vreplacement\"}\n" +
 	"\x11LockRenameRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\x12\x0e\n" +

@@ -6,6 +6,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/storage/command"
+	"missingos/storage/machine/lock"
 )
 
 // Batch does puts, acquisitions and releases of one principal in one command. One that is refused has changed nothing. dc.Unsupported: not all nodes know of batches.
@@ -32,6 +33,7 @@ func (s *Service) Batch(ctx context.Context, r *dcpb.LockBatchRequest) (*command
 	if err := s.authorizeBatch(t, r); err != nil {
 		return nil, err
 	}
+	s.markSteps(lock.Command(r.Batch), r.Replacements)
 	return t.write(ctx, r.Header, r.Batch, r.Replacements)
 }
 

@@ -184,7 +184,7 @@ func lockGuard(g *dcpb.LockGuard) *command.LockGuard {
 // Remove removes a file or an empty directory.
 func (s *Service) Remove(ctx context.Context, r *dcpb.LockRemoveRequest) (*dcpb.LockChangeReply, error) {
 	return s.change(ctx, "lock.remove", r.Header,
-		&command.LockRemove{Path: r.Path, Dir: r.Dir, IfVersion: r.IfVersion, Guard: lockGuard(r.Guard)})
+		&command.LockRemove{Path: r.Path, Dir: r.Dir, IfVersion: r.IfVersion, Guard: lockGuard(r.Guard)}, r.Replacement)
 }
 
 // Rename moves a file or directory, replacing a file unless told not to.

@@ -27,6 +27,7 @@ type keyCursor struct {
 	service *Service
 	request *dcpb.LockKeyEventsRequest
 	present uint64 // the revision when it was opened
+	ahead   laterSteps
 }
 
 // openKeyCursor also returns a reply without events, which says whether the cursor's revision is compacted away.
@@ -84,11 +85,19 @@ func (c *keyCursor) checkKey(rd storage.Reader, path string) error {
 }
 
 // read adds the events of the next revisions up to last to out, and returns their size. grown is nil unless there were
-// no revisions.
+// no revisions, or the next one has to wait for its writer.
 func (c *keyCursor) read(out *dcpb.LockKeyEventsReply, last uint64) (bytes int, grown <-chan struct{}, err error) {
 	revs, behind, grown := c.hub.since(c.next, watchBatch)
 	if behind || len(revs) == 0 && c.next <= c.present { // a hub misses what came in a snapshot
 		revs, err = c.stored()
+	}
+	if err == nil && len(revs) > 0 {
+		revs, err = c.wholeValues(revs)
+		if err == nil && len(revs) == 0 {
+			again := make(chan struct{})
+			time.AfterFunc(writerPoll, func() { close(again) })
+			return 0, again, nil
+		}
 	}
 	if err == nil {
 		revs, err = c.permitted(revs)
@@ -128,9 +137,16 @@ func (s *Service) KeyEvents(ctx context.Context, r *dcpb.LockKeyEventsRequest) (
 	}
 	last := min(uint64(max(r.Through, 0)), c.present)
 	for i, bytes := 0, 0; i < pageBatches && bytes < watchBytes && c.next <= last; i++ {
-		n, _, err := c.read(out, last)
+		n, again, err := c.read(out, last)
 		if err != nil {
 			return nil, err
+		}
+		if again != nil {
+			select {
+			case <-again:
+			case <-ctx.Done():
+				return nil, ctx.Err()
+			}
 		}
 		bytes += n
 	}

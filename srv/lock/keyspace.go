@@ -1,6 +1,7 @@
 package lock
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -44,6 +45,11 @@ func (s *Service) Keys(ctx context.Context, r *dcpb.LockKeysRequest) (*dcpb.Lock
 	c.Calls = refuseKeyCalls(r.Calls, func(call *command.KeyCall) error {
 		if call.Prepare {
 			return s.rootOnly(opKeys, r.Header)
+		}
+		for o := range call.Op.All() {
+			if d := o.RequestDeleteRange; d.GetPartial() || d.GetMaxModRevision() != 0 {
+				return cmp.Or(s.cfg.Formats.Check(dc.Format014), call.Check())
+			}
 		}
 		return call.Check()
 	})

@@ -157,6 +157,7 @@ func (s *Service) change(
 	if err != nil {
 		return nil, err
 	}
+	s.markSteps(lock.Command(op), replacement)
 	res, err := t.write(ctx, h, op, replacement)
 	if err != nil {
 		return nil, err

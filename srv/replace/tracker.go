@@ -125,6 +125,14 @@ func (t *Tracker) EndAll(ends []*dcpb.ReplacementEnd) {
 	}
 }
 
+// UnderWay reports whether a replacement has had a step and has not ended.
+func (t *Tracker) UnderWay(key Key, id uint64) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	v := t.open[key]
+	return v != nil && v.writers[id] != nil
+}
+
 // Now marks the moment before a read that does not wait; see [Tracker.Unfinished].
 func (t *Tracker) Now() Mark {
 	t.mu.Lock()

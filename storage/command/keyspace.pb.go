@@ -725,12 +725,15 @@ func (x *KeyPutResponse) GetPrevKv() *KeyValue {
 }
 
 type KeyDeleteRangeRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	RangeEnd      []byte                 `protobuf:"bytes,2,opt,name=range_end,json=rangeEnd,proto3" json:"range_end,omitempty"`
-	PrevKv        bool                   `protobuf:"varint,3,opt,name=prev_kv,json=prevKv,proto3" json:"prev_kv,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Key      []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	RangeEnd []byte                 `protobuf:"bytes,2,opt,name=range_end,json=rangeEnd,proto3" json:"range_end,omitempty"`
+	PrevKv   bool                   `protobuf:"varint,3,opt,name=prev_kv,json=prevKv,proto3" json:"prev_kv,omitempty"`
+	// Format 0.14.
+	Partial        bool  `protobuf:"varint,140,opt,name=partial,proto3" json:"partial,omitempty"`                                       // delete as many of the first keys as one revision takes
+	MaxModRevision int64 `protobuf:"varint,141,opt,name=max_mod_revision,json=maxModRevision,proto3" json:"max_mod_revision,omitempty"` // unless 0, keys that were written later stay
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *KeyDeleteRangeRequest) Reset() {
@@ -784,11 +787,26 @@ func (x *KeyDeleteRangeRequest) GetPrevKv() bool {
 	return false
 }
 
+func (x *KeyDeleteRangeRequest) GetPartial() bool {
+	if x != nil {
+		return x.Partial
+	}
+	return false
+}
+
+func (x *KeyDeleteRangeRequest) GetMaxModRevision() int64 {
+	if x != nil {
+		return x.MaxModRevision
+	}
+	return 0
+}
+
 type KeyDeleteRangeResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Revision      int64                  `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	Deleted       int64                  `protobuf:"varint,2,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	PrevKvs       []*KeyValue            `protobuf:"bytes,3,rep,name=prev_kvs,json=prevKvs,proto3" json:"prev_kvs,omitempty"`
+	Next          []byte                 `protobuf:"bytes,140,opt,name=next,proto3" json:"next,omitempty"` // of a partial deletion: where the rest of the range begins; empty if there is none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -840,6 +858,13 @@ func (x *KeyDeleteRangeResponse) GetDeleted() int64 {
 func (x *KeyDeleteRangeResponse) GetPrevKvs() []*KeyValue {
 	if x != nil {
 		return x.PrevKvs
+	}
+	return nil
+}
+
+func (x *KeyDeleteRangeResponse) GetNext() []byte {
+	if x != nil {
+		return x.Next
 	}
 	return nil
 }
@@ -1545,15 +1570,18 @@ const file_keyspace_proto_rawDesc = "" +
 	"\fignore_lease\x18\x06 \x01(\bR\vignoreLease\"^\n" +
 	"\x0eKeyPutResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x120\n" +
-	"\aprev_kv\x18\x02 \x01(\v2\x17.dc.command.v1.KeyValueR\x06prevKv\"_\n" +
+	"\aprev_kv\x18\x02 \x01(\v2\x17.dc.command.v1.KeyValueR\x06prevKv\"\xa5\x01\n" +
 	"\x15KeyDeleteRangeRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\trange_end\x18\x02 \x01(\fR\brangeEnd\x12\x17\n" +
-	"\aprev_kv\x18\x03 \x01(\bR\x06prevKv\"\x82\x01\n" +
+	"\aprev_kv\x18\x03 \x01(\bR\x06prevKv\x12\x19\n" +
+	"\apartial\x18\x8c\x01 \x01(\bR\apartial\x12)\n" +
+	"\x10max_mod_revision\x18\x8d\x01 \x01(\x03R\x0emaxModRevision\"\x97\x01\n" +
 	"\x16KeyDeleteRangeResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12\x18\n" +
 	"\adeleted\x18\x02 \x01(\x03R\adeleted\x122\n" +
-	"\bprev_kvs\x18\x03 \x03(\v2\x17.dc.command.v1.KeyValueR\aprevKvs\"\xfd\x03\n" +
+	"\bprev_kvs\x18\x03 \x03(\v2\x17.dc.command.v1.KeyValueR\aprevKvs\x12\x13\n" +
+	"\x04next\x18\x8c\x01 \x01(\fR\x04next\"\xfd\x03\n" +
 	"\n" +
 	"KeyCompare\x128\n" +
 	"\x06result\x18\x01 \x01(\x0e2 .dc.command.v1.KeyCompare.ResultR\x06result\x128\n" +

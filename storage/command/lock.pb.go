@@ -792,6 +792,7 @@ type LockCreate struct {
 	Session       uint64      `protobuf:"varint,7,opt,name=session,proto3" json:"session,omitempty"`
 	Owner         uint64      `protobuf:"varint,8,opt,name=owner,proto3" json:"owner,omitempty"`
 	CheckedFor    *LockCaller `protobuf:"bytes,130,opt,name=checked_for,json=checkedFor,proto3" json:"checked_for,omitempty"` // format 0.13
+	Replacement   uint64      `protobuf:"varint,140,opt,name=replacement,proto3" json:"replacement,omitempty"`                // format 0.14; see LockEvent
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -889,6 +890,13 @@ func (x *LockCreate) GetCheckedFor() *LockCaller {
 	return nil
 }
 
+func (x *LockCreate) GetReplacement() uint64 {
+	if x != nil {
+		return x.Replacement
+	}
+	return 0
+}
+
 // LockGuard makes a change depend on a lock that the caller believes to hold.
 type LockGuard struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -964,6 +972,7 @@ type LockPut struct {
 	Uid           uint32                 `protobuf:"varint,9,opt,name=uid,proto3" json:"uid,omitempty"`
 	Gid           uint32                 `protobuf:"varint,10,opt,name=gid,proto3" json:"gid,omitempty"`
 	CheckedFor    *LockCaller            `protobuf:"bytes,130,opt,name=checked_for,json=checkedFor,proto3" json:"checked_for,omitempty"` // format 0.13
+	Replacement   uint64                 `protobuf:"varint,140,opt,name=replacement,proto3" json:"replacement,omitempty"`                // format 0.14; see LockEvent
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1075,6 +1084,13 @@ func (x *LockPut) GetCheckedFor() *LockCaller {
 	return nil
 }
 
+func (x *LockPut) GetReplacement() uint64 {
+	if x != nil {
+		return x.Replacement
+	}
+	return 0
+}
+
 type LockRemove struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
@@ -1082,6 +1098,7 @@ type LockRemove struct {
 	IfVersion     uint64                 `protobuf:"varint,3,opt,name=if_version,json=ifVersion,proto3" json:"if_version,omitempty"`
 	Guard         *LockGuard             `protobuf:"bytes,4,opt,name=guard,proto3" json:"guard,omitempty"`
 	CheckedFor    *LockCaller            `protobuf:"bytes,130,opt,name=checked_for,json=checkedFor,proto3" json:"checked_for,omitempty"` // format 0.13
+	Replacement   uint64                 `protobuf:"varint,140,opt,name=replacement,proto3" json:"replacement,omitempty"`                // format 0.14; see LockEvent
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1149,6 +1166,13 @@ func (x *LockRemove) GetCheckedFor() *LockCaller {
 		return x.CheckedFor
 	}
 	return nil
+}
+
+func (x *LockRemove) GetReplacement() uint64 {
+	if x != nil {
+		return x.Replacement
+	}
+	return 0
 }
 
 // LockRename moves a file, or a directory with all that is in it, atomically.
@@ -3373,9 +3397,10 @@ type LockEvent struct {
 	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	File          *LockFile              `protobuf:"bytes,3,opt,name=file,proto3" json:"file,omitempty"`
 	Hold          *LockHold              `protobuf:"bytes,4,opt,name=hold,proto3" json:"hold,omitempty"`
-	Lost          bool                   `protobuf:"varint,5,opt,name=lost,proto3" json:"lost,omitempty"`       // an unlock by the end of a session
-	Before        *LockFile              `protobuf:"bytes,6,opt,name=before,proto3" json:"before,omitempty"`    // of a file's events, with the value; absent if there was none (commands of version 2 on)
-	Chained       bool                   `protobuf:"varint,7,opt,name=chained,proto3" json:"chained,omitempty"` // a put that has no row in the index of the past: the version of the file after it finds it
+	Lost          bool                   `protobuf:"varint,5,opt,name=lost,proto3" json:"lost,omitempty"`               // an unlock by the end of a session
+	Before        *LockFile              `protobuf:"bytes,6,opt,name=before,proto3" json:"before,omitempty"`            // of a file's events, with the value; absent if there was none (commands of version 2 on)
+	Chained       bool                   `protobuf:"varint,7,opt,name=chained,proto3" json:"chained,omitempty"`         // a put that has no row in the index of the past: the version of the file after it finds it
+	Replacement   uint64                 `protobuf:"varint,8,opt,name=replacement,proto3" json:"replacement,omitempty"` // format 0.14: this change of a key is a step of that replacement
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3459,6 +3484,13 @@ func (x *LockEvent) GetChained() bool {
 	return false
 }
 
+func (x *LockEvent) GetReplacement() uint64 {
+	if x != nil {
+		return x.Replacement
+	}
+	return 0
+}
+
 var File_lock_proto protoreflect.FileDescriptor
 
 const file_lock_proto_rawDesc = "" +
@@ -3508,7 +3540,7 @@ const file_lock_proto_rawDesc = "" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x18\n" +
 	"\acreated\x18\x03 \x01(\x04R\acreated\x12\x12\n" +
 	"\x04size\x18\x04 \x01(\x04R\x04size\x12\x14\n" +
-	"\x05fence\x18\x05 \x01(\x04R\x05fence\"\xf5\x01\n" +
+	"\x05fence\x18\x05 \x01(\x04R\x05fence\"\x98\x02\n" +
 	"\n" +
 	"LockCreate\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
@@ -3520,11 +3552,12 @@ const file_lock_proto_rawDesc = "" +
 	"\asession\x18\a \x01(\x04R\asession\x12\x14\n" +
 	"\x05owner\x18\b \x01(\x04R\x05owner\x12;\n" +
 	"\vchecked_for\x18\x82\x01 \x01(\v2\x19.dc.command.v1.LockCallerR\n" +
-	"checkedFor\"O\n" +
+	"checkedFor\x12!\n" +
+	"\vreplacement\x18\x8c\x01 \x01(\x04R\vreplacement\"O\n" +
 	"\tLockGuard\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x18\n" +
 	"\asession\x18\x02 \x01(\x04R\asession\x12\x14\n" +
-	"\x05owner\x18\x03 \x01(\x04R\x05owner\"\xcd\x02\n" +
+	"\x05owner\x18\x03 \x01(\x04R\x05owner\"\xf0\x02\n" +
 	"\aLockPut\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x16\n" +
@@ -3541,7 +3574,8 @@ const file_lock_proto_rawDesc = "" +
 	"\x03gid\x18\n" +
 	" \x01(\rR\x03gid\x12;\n" +
 	"\vchecked_for\x18\x82\x01 \x01(\v2\x19.dc.command.v1.LockCallerR\n" +
-	"checkedFor\"\xbe\x01\n" +
+	"checkedFor\x12!\n" +
+	"\vreplacement\x18\x8c\x01 \x01(\x04R\vreplacement\"\xe1\x01\n" +
 	"\n" +
 	"LockRemove\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
@@ -3550,7 +3584,8 @@ const file_lock_proto_rawDesc = "" +
 	"if_version\x18\x03 \x01(\x04R\tifVersion\x12.\n" +
 	"\x05guard\x18\x04 \x01(\v2\x18.dc.command.v1.LockGuardR\x05guard\x12;\n" +
 	"\vchecked_for\x18\x82\x01 \x01(\v2\x19.dc.command.v1.LockCallerR\n" +
-	"checkedFor\"\x8c\x01\n" +
+	"checkedFor\x12!\n" +
+	"\vreplacement\x18\x8c\x01 \x01(\x04R\vreplacement\"\x8c\x01\n" +
 	"\n" +
 	"LockRename\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\tR\x04from\x12\x0e\n" +
@@ -3785,7 +3820,7 @@ const file_lock_proto_rawDesc = "" +
 	"\vLockHistory\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x19\n" +
 	"\bclock_ms\x18\x02 \x01(\x03R\aclockMs\x120\n" +
-	"\x06events\x18\x03 \x03(\v2\x18.dc.command.v1.LockEventR\x06events\"\x98\x03\n" +
+	"\x06events\x18\x03 \x03(\v2\x18.dc.command.v1.LockEventR\x06events\"\xba\x03\n" +
 	"\tLockEvent\x121\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x1d.dc.command.v1.LockEvent.KindR\x04kind\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12+\n" +
@@ -3793,7 +3828,8 @@ const file_lock_proto_rawDesc = "" +
 	"\x04hold\x18\x04 \x01(\v2\x17.dc.command.v1.LockHoldR\x04hold\x12\x12\n" +
 	"\x04lost\x18\x05 \x01(\bR\x04lost\x12/\n" +
 	"\x06before\x18\x06 \x01(\v2\x17.dc.command.v1.LockFileR\x06before\x12\x18\n" +
-	"\achained\x18\a \x01(\bR\achained\"\x8a\x01\n" +
+	"\achained\x18\a \x01(\bR\achained\x12 \n" +
+	"\vreplacement\x18\b \x01(\x04R\vreplacement\"\x8a\x01\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\f\n" +
 	"\bKIND_PUT\x10\x01\x12\x0f\n" +

@@ -834,6 +834,13 @@ func (m *LockCreate) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.Replacement != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Replacement))
+		i--
+		dAtA[i] = 0x8
+		i--
+		dAtA[i] = 0xe0
+	}
 	if m.CheckedFor != nil {
 		size, err := m.CheckedFor.MarshalToSizedBufferVT(dAtA[:i])
 		if err != nil {
@@ -981,6 +988,13 @@ func (m *LockPut) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.Replacement != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Replacement))
+		i--
+		dAtA[i] = 0x8
+		i--
+		dAtA[i] = 0xe0
+	}
 	if m.CheckedFor != nil {
 		size, err := m.CheckedFor.MarshalToSizedBufferVT(dAtA[:i])
 		if err != nil {
@@ -1094,6 +1108,13 @@ func (m *LockRemove) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.Replacement != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Replacement))
+		i--
+		dAtA[i] = 0x8
+		i--
+		dAtA[i] = 0xe0
 	}
 	if m.CheckedFor != nil {
 		size, err := m.CheckedFor.MarshalToSizedBufferVT(dAtA[:i])
@@ -3128,6 +3149,11 @@ func (m *LockEvent) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.Replacement != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Replacement))
+		i--
+		dAtA[i] = 0x40
+	}
 	if m.Chained {
 		i--
 		if m.Chained {
@@ -3621,6 +3647,9 @@ func (m *LockCreate) SizeVT() (n int) {
 		l = m.CheckedFor.SizeVT()
 		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
+	if m.Replacement != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.Replacement))
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -3688,6 +3717,9 @@ func (m *LockPut) SizeVT() (n int) {
 		l = m.CheckedFor.SizeVT()
 		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
+	if m.Replacement != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.Replacement))
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -3715,6 +3747,9 @@ func (m *LockRemove) SizeVT() (n int) {
 	if m.CheckedFor != nil {
 		l = m.CheckedFor.SizeVT()
 		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.Replacement != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.Replacement))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -4539,6 +4574,9 @@ func (m *LockEvent) SizeVT() (n int) {
 	}
 	if m.Chained {
 		n += 2
+	}
+	if m.Replacement != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.Replacement))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -6219,6 +6257,25 @@ func (m *LockCreate) UnmarshalVT(dAtA []byte) error {
 				return err
 			}
 			iNdEx = postIndex
+		case 140:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Replacement", wireType)
+			}
+			m.Replacement = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Replacement |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -6664,6 +6721,25 @@ func (m *LockPut) UnmarshalVT(dAtA []byte) error {
 				return err
 			}
 			iNdEx = postIndex
+		case 140:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Replacement", wireType)
+			}
+			m.Replacement = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Replacement |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -6858,6 +6934,25 @@ func (m *LockRemove) UnmarshalVT(dAtA []byte) error {
 				return err
 			}
 			iNdEx = postIndex
+		case 140:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Replacement", wireType)
+			}
+			m.Replacement = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Replacement |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -12035,6 +12130,25 @@ func (m *LockEvent) UnmarshalVT(dAtA []byte) error {
 				}
 			}
 			m.Chained = bool(v != 0)
+		case 8:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Replacement", wireType)
+			}
+			m.Replacement = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Replacement |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

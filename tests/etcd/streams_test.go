@@ -20,6 +20,7 @@ func TestLeasesAndWatches(t *testing.T) {
 		name string
 		run  func(*testing.T, *clientv3.Client)
 	}{
+		{"LockAndElectionServices", queuesAnswerAsEtcds},
 		{"LeaseRequests", leaseRequests},
 		{"WatchRequests", watchRequests},
 		{"Fragments", watchFragments},
@@ -27,6 +28,7 @@ func TestLeasesAndWatches(t *testing.T) {
 		{"ManyWatches", manyWatches},
 		{"Mutex", mutexExcludes},
 		{"Election", electionFailsOver},
+		{"LargePrefixes", deleteLargePrefixes},
 	} {
 		t.Run(test.name, func(t *testing.T) { test.run(t, connect(t, c.endpoints...)) })
 	}

@@ -38,6 +38,7 @@ type method struct {
 	unary   grpc.MethodHandler
 	stream  grpc.StreamHandler
 	public  bool // it needs no login
+	waits   bool // it is unary, and has no time limit
 }
 
 // RegisterService makes methods a grpc.ServiceRegistrar.
@@ -101,8 +102,11 @@ func (s *Server) dispatch(c *conn, name string, t transport) (err error) {
 		return toStatus(m.stream(m.service, &call{t, s, ctx, uid}))
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
-	defer cancel()
+	if !m.waits {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, dc.OpTimeout)
+		defer cancel()
+	}
 	r := reservation{memory: s.memory.ShareOf(uid)}
 	defer r.release()
 	response, err := m.unary(m.service, ctx, func(request any) error {

@@ -76,6 +76,19 @@ func (s maintenanceService) Alarm(
 	return &etcdserverpb.AlarmResponse{Header: s.header(0)}, nil
 }
 
+// Defragment has nothing to do, since the store frees space by itself.
+func (s maintenanceService) Defragment(
+	context.Context, *etcdserverpb.DefragmentRequest,
+) (*etcdserverpb.DefragmentResponse, error) {
+	return &etcdserverpb.DefragmentResponse{Header: s.header(0)}, nil
+}
+
+// Snapshot is refused, because nothing could restore a cluster from etcd's file.
+func (maintenanceService) Snapshot(*etcdserverpb.SnapshotRequest, etcdserverpb.Maintenance_SnapshotServer) error {
+	return status.Error(codes.Unimplemented,
+		"Snapshot is not supported; `dcctl backup create` saves the keys and leases with the rest of the cluster")
+}
+
 // authService says that etcd's own users and roles are off. Those of /dc/auth apply.
 type authService struct {
 	etcdserverpb.UnimplementedAuthServer

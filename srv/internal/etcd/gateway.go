@@ -37,17 +37,26 @@ func (s *Server) newHTTPServer(ctx context.Context) *http.Server {
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		writeError(w, status.Errorf(codes.NotFound, "%.20s %.200q is not supported", r.Method, r.URL.Path))
 	})
+	route := func(path, name string) {
+		serve := func(w http.ResponseWriter, r *http.Request) { s.serveJSON(w, r, name, s.methods[name].stream != nil) }
+		mux.HandleFunc("POST /v3/"+path, serve)
+		mux.HandleFunc("POST /v3beta/"+path, serve)
+	}
+	for name := range s.methods {
+		if strings.HasPrefix(name, "/"+lockName) || strings.HasPrefix(name, "/"+electionName) {
+			_, path, _ := strings.Cut(name, ".")
+			route(strings.ToLower(path), name)
+		}
+	}
 	services := etcdserverpb.File_rpc_proto.Services()
 	for i := range services.Len() {
 		for service, j := services.Get(i), 0; j < service.Methods().Len(); j++ {
 			m := service.Methods().Get(j)
 			name := "/" + string(service.FullName()) + "/" + string(m.Name())
-			serve := func(w http.ResponseWriter, r *http.Request) { s.serveJSON(w, r, name, m.IsStreamingServer()) }
 			rule := proto.GetExtension(m.Options(), annotations.E_Http).(*annotations.HttpRule)
 			for _, rule := range append([]*annotations.HttpRule{rule}, rule.GetAdditionalBindings()...) {
 				if path, ok := strings.CutPrefix(rule.GetPost(), "/v3/"); ok {
-					mux.HandleFunc("POST /v3/"+path, serve)
-					mux.HandleFunc("POST /v3beta/"+path, serve)
+					route(path, name)
 				}
 			}
 		}
@@ -158,7 +167,7 @@ func decodeJSON(text []byte, m proto.Message) error {
 	if bytes.Count(text, []byte("{")) > dc.MaxEtcdRequestMessages { // keys and values are in base64
 		return rpctypes.ErrGRPCTooManyOps
 	}
-	if err := (protojson.UnmarshalOptions{RecursionLimit: maxDepth}).Unmarshal(text, m); err != nil {
+	if err := unmarshalKnown(text, m); err != nil {
 		return malformed(err)
 	}
 	if proto.Size(m) > dc.MaxEtcdRequestBytes {

@@ -29,7 +29,7 @@ func (s kvService) Put(ctx context.Context, r *etcdserverpb.PutRequest) (*etcdse
 func (s kvService) DeleteRange(
 	ctx context.Context, r *etcdserverpb.DeleteRangeRequest,
 ) (*etcdserverpb.DeleteRangeResponse, error) {
-	return relay(ctx, r, deleteRequest, s.cfg.Keys.DeleteRange, deleteResponse, s.header)
+	return relay(ctx, r, deleteRequest, s.deleteRange, deleteResponse, s.header)
 }
 
 func (s kvService) Txn(ctx context.Context, r *etcdserverpb.TxnRequest) (*etcdserverpb.TxnResponse, error) {

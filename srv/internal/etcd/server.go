@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"sync"
+	"sync/atomic"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -55,6 +56,8 @@ type Server struct {
 	methods   methods
 
 	calls, memory, responses *admit.Pool
+
+	listeners atomic.Int32 // the calls of Serve that have not been told to end
 }
 
 // New makes a server, which costs nothing until it serves.
@@ -80,6 +83,8 @@ func New(cfg Config) *Server {
 func (s *Server) Serve(ctx context.Context, l net.Listener) {
 	var running sync.WaitGroup
 	defer running.Wait()
+	s.listeners.Add(1)
+	context.AfterFunc(ctx, func() { s.listeners.Add(-1) })
 	rpc, web := s.newGRPCServer(), s.newHTTPServer(ctx)
 	web.ConnState = func(_ net.Conn, state http.ConnState) {
 		switch state {

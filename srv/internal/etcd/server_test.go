@@ -243,10 +243,15 @@ func TestGateway(t *testing.T) {
 		{"/v3/lease/keepalive", `{"ID":1} {"ID":"2"}`, 200, `{"ID":"1","TTL":"7"}}` + "\n" + `{"result":{"ID":"2"`},
 		{"/v3/lease/keepalive", `{"ID":1} {"ID":`, 200, `{"error":{"code":3,"message":"malformed request`},
 		{"/v3/kv/put", `{}`, 400, `{"error":"etcdserver: key is not provided","code":3,`},
-		{"/v3/kv/put", `{"colour":1}`, 400, `unknown field \"colour\"`},
+		{"/v3/lease/keepalive", `{"header":{"a":[{}]},"ID":"1","TTL":"30"}`, 200, `{"ID":"1","TTL":"7"}`},
+		{"/v3/kv/txn", `{"a":{"target":"b"},"compare":[{"target":"VALUE"}]}`, 400, "key is not provided"},
+		{"/v3/kv/txn", `{"a":1,"compare":[{"target":"VALEU"}]}`, 400, `\"VALEU\" is not a value of target`},
+		{"/v3/lock/unlock", `{}`, 400, "key is not provided"},
+		{"/v3beta/election/resign", `{}`, 500, "field must be provided"},
 		{"/v3/kv/put", `{"value":"` + strings.Repeat("A", 5*dc.MiB/2) + `"}`, 400, "request is too large"},
 		{"/v3/kv/txn", `{"compare":[` + strings.Repeat("{},", 100_000) + `{}]}`, 400, "too many operations"},
-		{"/v3/maintenance/defragment", `{}`, 501, "Defragment"},
+		{"/v3/maintenance/defragment", `{}`, 200, "header"},
+		{"/v3/maintenance/snapshot", `{}`, 501, "dcctl backup create"},
 		{"/v2/keys", `{}`, 404, "/v2/keys"},
 	} {
 		response := f.post(t, c.path, strings.NewReader(c.body))
@@ -300,6 +305,7 @@ func TestStreamsAnswerEachRequestAndEndWithTheListener(t *testing.T) {
 func FuzzDecodeTxn(f *testing.F) {
 	seed, _ := proto.Marshal(nestedTxn(3))
 	f.Add(seed)
+	f.Add([]byte(`{"other":[{}],"compare":[{"target":"MOD","result":null}],"failure":null}`))
 	f.Add([]byte(`{"compare":[{"key":"aw==","target":"MOD"}],"success":[{"request_put":{"key":"aw=="}}]}`))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		for _, decode := range []func([]byte, proto.Message) error{decodeProto, decodeJSON} {

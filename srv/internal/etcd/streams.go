@@ -8,7 +8,6 @@ import (
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -26,13 +25,13 @@ const (
 	leaderlessAfter = 5 * time.Second
 )
 
-// registerStreams adds the services Lease and Watch.
-func (s *Server) registerStreams(r grpc.ServiceRegistrar) {
+// registerStreams adds the services Lease, Watch, Lock and Election.
+func (s *Server) registerStreams(r methods) {
 	v := &supervisor{s: s}
 	etcdserverpb.RegisterLeaseServer(r, &leaseServer{supervisor: v})
-	etcdserverpb.RegisterWatchServer(r, &watchServer{
-		supervisor: v, feeds: map[string]*feed{}, watches: admit.NewPool(dc.MaxEtcdWatches),
-	})
+	ws := &watchServer{supervisor: v, feeds: map[string]*feed{}, watches: admit.NewPool(dc.MaxEtcdWatches)}
+	etcdserverpb.RegisterWatchServer(r, ws)
+	registerQueues(r, queues{ws})
 }
 
 // A supervisor ends streams whose caller has lost its rights, or that require a leader when there is none.

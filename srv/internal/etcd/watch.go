@@ -51,10 +51,16 @@ type watch struct {
 	active bool // it has had events since the last tick of progress_notify
 }
 
+// A watcher is the other end of a watchStream: a client, or a call that waits for keys.
+type watcher interface {
+	Recv() (*etcdserverpb.WatchRequest, error)
+	Send(*etcdserverpb.WatchResponse) error
+}
+
 // A watchStream is one call of Watch. A single goroutine handles its requests and sends all its responses.
 type watchStream struct {
 	*watchServer
-	out     etcdserverpb.Watch_WatchServer
+	out     watcher
 	box     mailbox
 	slots   admit.Share // one for each watch
 	feed    *feed       // from the first watch on
@@ -67,13 +73,15 @@ type watchStream struct {
 }
 
 func (ws *watchServer) Watch(out etcdserverpb.Watch_WatchServer) error {
-	return ws.run(out.Context(), func(ctx context.Context) error {
-		who, _ := dc.PrincipalOf(ctx)
-		st := &watchStream{watchServer: ws, out: out, slots: ws.watches.ShareOf(who.UID), byID: map[int64]*watch{}}
-		st.box.woken = make(chan struct{}, 1)
-		defer st.close()
-		return st.serve(ctx)
-	})
+	return ws.run(out.Context(), func(ctx context.Context) error { return ws.serveWatcher(ctx, out) })
+}
+
+func (ws *watchServer) serveWatcher(ctx context.Context, out watcher) error {
+	who, _ := dc.PrincipalOf(ctx)
+	st := &watchStream{watchServer: ws, out: out, slots: ws.watches.ShareOf(who.UID), byID: map[int64]*watch{}}
+	st.box.woken = make(chan struct{}, 1)
+	defer st.close()
+	return st.serve(ctx)
 }
 
 func (st *watchStream) serve(ctx context.Context) (err error) {
@@ -237,7 +245,7 @@ func (st *watchStream) compacted(w *watch, page *dcpb.LockKeyEventsReply) error 
 }
 
 // persist repeats a call to the leader until there is one.
-func persist(ctx context.Context, call func() (*dcpb.LockKeyEventsReply, error)) (*dcpb.LockKeyEventsReply, error) {
+func persist[Reply any](ctx context.Context, call func() (*Reply, error)) (*Reply, error) {
 	const pause = 100 * time.Millisecond // the call has its own backoff
 	for {
 		page, err := call()

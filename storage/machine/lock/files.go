@@ -78,6 +78,7 @@ func (s *stage) createFile(c *command.LockCreate) (*command.LockResult, error) {
 		if err != nil {
 			return nil, err
 		}
+		s.markStep(f, c.Replacement)
 		return s.opened(c.Path, f), nil
 	}
 	if s.state.Files >= dc.MaxLockFiles {
@@ -161,7 +162,11 @@ func (s *stage) replace(c *command.LockPut, who *command.LockCaller) (*command.L
 		}
 	}
 	s.noteRead(c.Path, f)
-	return s.write(op, c.Path, f, c.Value, c.Append, ownership{c.Mode, c.Uid, c.Gid})
+	f, err := s.write(op, c.Path, f, c.Value, c.Append, ownership{c.Mode, c.Uid, c.Gid})
+	if err == nil {
+		s.markStep(f, c.Replacement)
+	}
+	return f, err
 }
 
 // An ownership is what a new file gets of whoever makes it.
@@ -237,6 +242,7 @@ func (s *stage) removeFile(c *command.LockRemove) (*command.LockResult, error) {
 		return nil, dc.Errorf(dc.NotEmpty, op, c.Path, "")
 	}
 	s.drop(c.Path, f)
+	s.markStep(f, c.Replacement)
 	return &command.LockResult{}, nil
 }
 

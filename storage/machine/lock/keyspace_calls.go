@@ -3,6 +3,7 @@ package lock
 import (
 	"bytes"
 	"cmp"
+	"errors"
 
 	"missingos/srv/dc"
 	"missingos/storage"
@@ -35,7 +36,13 @@ type keyCall struct {
 	succeeded        map[*command.KeyTxnRequest]bool // of its transactions
 	created          [][]byte                        // keys that a scan of the stage does not see
 	work, replyBytes int
+	partial          bool // a partial deletion is scanning
 }
+
+// A partEnd ends the scan of a partial deletion before a key.
+type partEnd struct{ next []byte }
+
+func (*partEnd) Error() string { return "the revision is full" }
 
 func principalOfCalls(c *command.KeyCalls) dc.Principal {
 	return dc.Principal{UID: c.Uid, GID: c.Gid, Groups: c.Groups}
@@ -351,6 +358,14 @@ func (k *keyRun) deleteRange(r *command.KeyDeleteRangeRequest) (*command.KeyDele
 	out := &command.KeyDeleteRangeResponse{}
 	remove := func(e *keyEntry) error {
 		path, f := KeyPath(k.dir, e.key), k.record(e)
+		if r.MaxModRevision != 0 && int64(f.Version) > r.MaxModRevision {
+			return nil
+		}
+		after := k.s.keyChanges
+		after.add(path, f.Size)
+		if r.Partial && after.check(opKeys) != nil {
+			return &partEnd{e.key}
+		}
 		if err := k.who.CheckRemove(opKeys, "/dc/lock/"+path, Perm(k.d), Perm(f)); err != nil {
 			return err
 		}
@@ -363,10 +378,15 @@ func (k *keyRun) deleteRange(r *command.KeyDeleteRangeRequest) (*command.KeyDele
 	}
 	var err error
 	if len(r.RangeEnd) > 0 || r.PrevKv {
+		k.call.partial = r.Partial
 		err = k.each(r.Key, r.RangeEnd, 0, remove)
+		k.call.partial = false
 	} else if f := k.s.file(KeyPath(k.dir, r.Key)); f != nil {
 		k.call.work++
 		err = remove(&keyEntry{key: r.Key, file: f})
+	}
+	if end, ok := errors.AsType[*partEnd](err); ok {
+		out.Next, err = end.next, nil
 	}
 	out.Revision = k.revision()
 	return out, err

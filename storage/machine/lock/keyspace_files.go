@@ -147,6 +147,14 @@ func (s *stage) writeKey(op, path string, old *command.LockFile, value []byte, l
 	return f, nil
 }
 
+// markStep notes that the latest event, a change of f, is a step of a replacement. Only the watches of keys ask.
+func (s *stage) markStep(f *command.LockFile, replacement uint64) {
+	if f.Writes > 0 {
+		events := s.history[len(s.history)-1].Events
+		events[len(events)-1].Replacement = replacement
+	}
+}
+
 // dropKey is the part of drop that only keys need.
 func (s *stage) dropKey(path string, f *command.LockFile) {
 	s.delete(keyRow(KeyOfPath(path)))

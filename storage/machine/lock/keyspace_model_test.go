@@ -67,7 +67,9 @@ func (m *etcdModel) do(o *command.KeyRequestOp) (out *command.KeyResponseOp, err
 	} else if p := o.RequestPut; p != nil {
 		out.ResponsePut, err = m.put(p)
 	} else if d := o.RequestDeleteRange; d != nil {
-		kvs := m.now.within(d.Key, d.RangeEnd)
+		kvs := slices.DeleteFunc(m.now.within(d.Key, d.RangeEnd), func(kv *command.KeyValue) bool {
+			return d.MaxModRevision != 0 && kv.ModRevision > d.MaxModRevision
+		})
 		for _, kv := range kvs {
 			delete(m.now, string(kv.Key))
 			m.changed = true
@@ -232,7 +234,9 @@ func (d keyDice) op(depth int) *command.KeyRequestOp {
 		return &command.KeyRequestOp{RequestPut: p}
 	case n < 5:
 		return &command.KeyRequestOp{
-			RequestDeleteRange: &command.KeyDeleteRangeRequest{Key: d.key(), RangeEnd: d.end(4), PrevKv: d.oneIn(2)},
+			RequestDeleteRange: &command.KeyDeleteRangeRequest{
+				Key: d.key(), RangeEnd: d.end(4), PrevKv: d.oneIn(2), Partial: d.oneIn(4), MaxModRevision: d.revision(8),
+			},
 		}
 	case n < 8 || depth == 0:
 		return &command.KeyRequestOp{RequestRange: &command.KeyRangeRequest{

@@ -114,6 +114,9 @@ func (k *keyRun) scan(key, end []byte, rev uint64, visit func(*keyEntry) error) 
 	}
 	// listed is the key's row of the index, if it has one.
 	consider := func(key []byte, listed *command.LockFile) error {
+		if k.call.partial && k.call.work >= dc.MaxKeyChanges { // also if it has deleted none of them
+			return &partEnd{key}
+		}
 		k.call.work++
 		e := &keyEntry{key: key, rev: rev}
 		var seen bool
