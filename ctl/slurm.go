@@ -39,8 +39,8 @@ func SlurmMain(argv []string) (status int, is bool) {
 func slurmCommands() []*Command {
 	return []*Command{{
 		Noun: "slurm", Verb: "install", Args: "DIR", Short: "link Slurm's commands into a directory",
-		Long: "Makes sbatch, srun, squeue, sacct, scancel, sinfo, scontrol and sacctmgr symbolic links to dcctl. They " +
-			"find the cluster as dcctl does. Other files with those names are not replaced.\n" +
+		Long: "Makes sbatch, srun, salloc, squeue, sacct, scancel, sinfo, scontrol and sacctmgr symbolic links to " +
+			"dcctl. They find the cluster as dcctl does. Other files with those names are not replaced.\n" +
 			"With plain tools: ln -s $(command -v dcctl) DIR/sbatch",
 		Example: "dcctl slurm install /usr/local/bin",
 		Run:     installSlurm,

@@ -86,6 +86,9 @@ func (t *task) tell(o *work.Outcome) {
 	o.Job, o.Task, o.Fence, o.Reason = t.attempt.Job, t.attempt.Task, t.fence, strings.ToValidUTF8(o.Reason, "?")
 	o.OutOfMemory = chans.Closed(t.outOfMemory()) && a.cfg.Formats.Check(dc.Format013) == nil
 	o.TimedOut = o.TimedOut && a.cfg.Formats.Check(dc.Format013) == nil
+	if a.cfg.Formats.Check(dc.Format014) != nil {
+		o.Consumed = nil
+	}
 	a.mu.Lock()
 	a.outcomes = append(a.outcomes, o)
 	a.mu.Unlock()
@@ -247,6 +250,11 @@ func (t *task) watch(ctx context.Context, s *steering) *work.Outcome {
 
 func outcome(exit shim.Exit, sealed *work.Sealed) *work.Outcome {
 	o := &work.Outcome{What: work.Outcome_FAILED, Exit: int32(exit.Code), Reason: exit.Reason, Sealed: sealed}
+	if c := exit.Consumed; c != (shim.Consumed{}) {
+		o.Consumed = &work.Consumed{
+			UserMicros: c.User.Microseconds(), SystemMicros: c.System.Microseconds(), MaxRssBytes: c.MaxRSSBytes,
+		}
+	}
 	switch {
 	case exit.Cause == shim.Ordered:
 		o.What = work.Outcome_STOPPED

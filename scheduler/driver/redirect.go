@@ -33,10 +33,10 @@ func (p *Process) redirect(root string, kept ...string) {
 	s := p.record.Task.Spec
 	onHost := s.FromSbatch() && s.ImageWorkdir() != ""    // and so perhaps not on this one
 	changesDir := onHost || s.Workdir != s.ImageWorkdir() // the runtime enters a directory of the image
-	if !changesDir && s.Stdin == "" && s.Stdout == "" && s.Stderr == "" || len(p.Command) == 0 {
+	steps := inheritedSettings(s)
+	if len(steps) == 0 && !changesDir && s.Stdin == "" && s.Stdout == "" && s.Stderr == "" || len(p.Command) == 0 {
 		return
 	}
-	var steps []string
 	file := func(pattern string) string { return shellQuote(inTree(root, s.Path(pattern, p.instance()))) }
 	if changesDir {
 		if s.Script != "" && !path.IsAbs(p.Command[0]) { // the script is out of the owner's reach after cd

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"missingos/scheduler/driver/shim"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc/pathname"
@@ -96,4 +98,45 @@ func (p *Process) describeSlurm(root string) {
 	if p.Task().Spec.Sbatch.Nodes > 1 {
 		p.Command = append([]string{"srun", jobspec.SrunHelper, "batch"}, p.Command...)
 	}
+}
+
+// inheritedSettings returns the shell commands that give a job of sbatch its submitter's umask and soft limits.
+func inheritedSettings(s *jobspec.Spec) (steps []string) {
+	if !s.FromSbatch() {
+		return nil
+	}
+	if mask, ok := jobspec.ParseUmask(s.Env[jobspec.UmaskVariable]); ok {
+		steps = append(steps, fmt.Sprintf("umask %04o", mask))
+	}
+	for _, l := range jobspec.Rlimits() {
+		limit, ok := l.Within(s.Env[l.Variable()]) // tasks have the daemon's hard limits
+		if !ok {
+			continue
+		}
+		value := "unlimited"
+		if limit.Cur != unix.RLIM_INFINITY {
+			value = strconv.FormatUint(limit.Cur/l.Unit, 10)
+		}
+		var attempts []string
+		for _, option := range l.Options {
+			attempts = append(attempts, fmt.Sprintf("ulimit -S -%c %s", option, value))
+		}
+		steps = append(steps, "{ "+strings.Join(attempts, " 2>/dev/null || ")+"; }")
+	}
+	return steps
+}
+
+// searchNodes returns a resolv.conf under which the bare names of nodes resolve. The search list is that of the last
+// line that gives one, or else the host's domain (resolv.conf(5)).
+func searchNodes(conf []byte, host string) (out []byte) {
+	_, domain, _ := strings.Cut(host, ".")
+	domains := strings.Fields(domain)
+	for line := range strings.Lines(string(conf)) {
+		if words := strings.Fields(line); len(words) > 1 && (words[0] == "search" || words[0] == "domain") {
+			domains = words[1:]
+		} else {
+			out = append(out, line...)
+		}
+	}
+	return fmt.Appendln(out, strings.Join(append([]string{"search", "node.dc"}, domains...), " "))
 }

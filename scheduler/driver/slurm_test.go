@@ -78,3 +78,23 @@ func TestTheSignalBeforeTheTimeLimit(t *testing.T) {
 			140, shim.Itself, "SIGUSR2")
 	})
 }
+
+func TestATaskOfSbatchGetsItsUmaskAndLimits(t *testing.T) {
+	ways(t, "bare sandbox", func(r *rig) {
+		task := r.sbatch(`env: [SLURM_UMASK=0027, SLURM_RLIMIT_NPROC=9999, SLURM_RLIMIT_FSIZE=2048000,
+  SLURM_RLIMIT_NOFILE=18446744073709551615, "SLURM_RLIMIT_CPU=1; exit"]`,
+			`echo $(umask) $(ulimit -u) $(ulimit -f) $(($(ulimit -Hn) - $(ulimit -n)))`)
+		r.prints(r.begin(task, patience), "0027 9999 2000 0\n")
+	})
+}
+
+func TestTheNamesOfNodesAreSearchedBeforeTheHostsDomains(t *testing.T) {
+	for conf, want := range map[string]string{
+		"options ndots:2\n":      "options ndots:2\nsearch node.dc example.org\n",
+		"domain a\nsearch b c\n": "search node.dc b c\n",
+	} {
+		if got := string(searchNodes([]byte(conf), "h.example.org")); got != want {
+			t.Errorf("%q: got %q, want %q", conf, got, want)
+		}
+	}
+}

@@ -141,6 +141,10 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 	if p.Sandbox {
 		p.Resolver, p.CgroupView = d.resolver(t), p.Group.view(d.ownV1)
 		p.Hosts = d.hosts(t)
+		if s.FromSbatch() && p.Resolver != nil {
+			host, _ := os.Hostname() // without one there is no default domain
+			p.Resolver = searchNodes(p.Resolver, host)
+		}
 	}
 	if u, err := user.LookupId(strconv.FormatUint(uint64(p.UID), 10)); err == nil {
 		p.Account = map[string]string{"HOME": u.HomeDir, "USER": u.Username, "LOGNAME": u.Username}

@@ -25,6 +25,7 @@ type Sbatch struct {
 	Array                     bool
 
 	Hold, NoRequeue, Singleton bool
+	BeginMs                    int64 // no task starts earlier; 0 if there is no such time
 
 	Signal Warning
 	Mount  string // where the submitter has /dc, if that is elsewhere
@@ -56,6 +57,7 @@ func (b *Sbatch) keys() []key {
 		{"sbatch.requeue", negated(&b.NoRequeue), "a task that is lost or evicted runs again"},
 		{"sbatch.singleton", boolean(&b.Singleton), "run after the owner's live jobs with the same sbatch.name"},
 		{"sbatch.signal", scalar(textForm, &b.Signal, parseWarning, Warning.String), "[B:]SIGNAL[@SECONDS] before time"},
+		{"sbatch.begin", scalar(textForm, &b.BeginMs, parseBegin, formatBegin), "no task starts before this time"},
 		{"sbatch.mount", text(&b.Mount, checkTarget), "another path at which tasks find /dc"},
 	}
 }
@@ -65,6 +67,21 @@ func checkSbatchText(v string) error {
 		return fmt.Errorf("more than %d bytes (MaxSbatchText)", MaxSbatchText)
 	}
 	return nil
+}
+
+func parseBegin(v string) (ms int64, _ error) {
+	t, err := time.Parse(time.RFC3339, v)
+	if err != nil || t.Unix() <= 0 || t.UTC().Year() > 9999 {
+		return 0, fmt.Errorf("%.60q is not a time such as 2030-01-31T16:00:00Z", v)
+	}
+	return t.Unix() * 1000, nil
+}
+
+func formatBegin(ms int64) string {
+	if ms == 0 {
+		return ""
+	}
+	return time.UnixMilli(ms).UTC().Format(time.RFC3339)
 }
 
 var warningForm = regexp.MustCompile(`^(B:)?([^@:]+)(?:@(\d{1,5}))?$`)
@@ -158,7 +175,7 @@ func (s *Spec) Summary() *work.Sbatch {
 	summary := &work.Sbatch{
 		Name: b.Name, Partition: b.Partition, Account: b.Account, Comment: b.Comment, Command: b.Command,
 		Nodes: uint32(b.Nodes), Tasks: uint32(b.Tasks), CpusPerTask: uint32(b.CPUsPerTask),
-		TimeMs: s.Time.Milliseconds(), Hold: b.Hold, NoRequeue: b.NoRequeue, Singleton: b.Singleton,
+		TimeMs: s.Time.Milliseconds(), Hold: b.Hold, NoRequeue: b.NoRequeue, Singleton: b.Singleton, BeginMs: b.BeginMs,
 		Array: s.isArray(), First: uint32(s.First), Step: uint32(s.Step), Parallel: uint32(s.Parallel),
 		Workdir: s.Workdir, Stdin: s.Stdin, Stdout: s.Stdout, Stderr: s.Stderr,
 	}

@@ -86,7 +86,7 @@ func batchJob(b *dcpb.JobsBatches_Batch) *work.BatchJob {
 		ID: j.Id, IDs: j.Ids, Dir: j.Name, Name: cmp.Or(s.Name, j.Name), UID: j.Owner.GetUid(), GID: j.Owner.GetGid(),
 		Phase: work.Word(j.Phase), Paused: j.Paused, SubmittedMs: j.SubmittedMs, EndedMs: j.EndedMs,
 		Count: j.Count, Need: work.QuantitiesOf(b.Need), TimeMs: s.TimeMs, Partition: s.Partition, Account: s.Account,
-		Processes: s.Tasks, CPUsPerTask: s.CpusPerTask, NoRequeue: s.NoRequeue,
+		Processes: s.Tasks, CPUsPerTask: s.CpusPerTask, NoRequeue: s.NoRequeue, BeginMs: s.BeginMs,
 		Comment: s.Comment, Command: s.Command, Workdir: s.Workdir, Stdin: s.Stdin, Stdout: s.Stdout, Stderr: s.Stderr,
 		Tasks: []work.BatchTask{},
 	}
@@ -111,6 +111,9 @@ func batchTask(j *work.Job, t *work.Task, node string) work.BatchTask {
 		PlacedMs: t.PlacedMs, EndedMs: t.EndedMs,
 		Ending: t.Active() && (!t.Staying() || t.Version != j.Effective || j.Phase == work.Job_STOPPING),
 		Lost:   t.Cause == work.Task_LOST, TimedOut: t.TimedOut, OutOfMemory: t.OutOfMemory,
+	}
+	if c := t.Consumed; c != nil {
+		out.Usage = work.BatchUsage{UserMicros: c.UserMicros, SystemMicros: c.SystemMicros, MaxRSSBytes: c.MaxRssBytes}
 	}
 	if t.Attempt > 0 && !t.Active() {
 		out.Exit = &t.Exit

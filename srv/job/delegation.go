@@ -57,6 +57,9 @@ func (t *term) admitSubmission(ctx context.Context, p dc.Principal, name string,
 	if err := t.cfg.refreshRules(ctx, p); err != nil {
 		return by, nil, err
 	}
+	if shut := t.cfg.Formats.Check(dc.Format014); shut != nil && spec.Sbatch.BeginMs != 0 {
+		return by, nil, dc.Errorf(dc.Unsupported, "", "", "sbatch.begin: %w", shut)
+	}
 	var files []string
 	if name != "" {
 		files = append(files, pathOf(name, "spec"))

@@ -41,3 +41,16 @@ func TestSpecsOfSbatchThatCannotBeObeyedAreRefused(t *testing.T) {
 		}
 	})
 }
+
+func TestAJobOfSbatchStartsAtItsBeginTime(t *testing.T) {
+	simulate(t, 1, func(c *cluster) {
+		begin := time.Now().Add(5 * time.Minute).Truncate(time.Second)
+		name, err := c.jobs.Submit(c.as(login(1000)), "", sbatchSpec("sbatch.begin: '"+begin.Format(time.RFC3339)+"'"))
+		want(c.t, "the job", err, "")
+		time.Sleep(time.Until(begin) - time.Second)
+		if j := c.job(name); j.Top > 0 {
+			c.t.Errorf("it has started early: %v", j)
+		}
+		c.within(10*time.Second, "the job starts", func() bool { return c.job(name).Top > 0 })
+	})
+}

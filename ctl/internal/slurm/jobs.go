@@ -177,6 +177,7 @@ type element struct {
 	// These are set once it has ended. exit is that of a task: see dc-jobs.
 	endMs int64
 	exit  int32
+	usage work.BatchUsage // on all its nodes
 }
 
 // id returns the id that Slurm prints, such as 12 or 12_3.

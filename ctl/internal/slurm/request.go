@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
@@ -27,10 +28,12 @@ type request struct {
 
 	array, timeLimit, dependency, signal string
 	hold, noRequeue                      bool
+	begin                                time.Time
 
 	chdir, stdin, stdout, stderr string
 	appends                      bool
 	export                       string
+	propagate                    []string
 
 	// What the job runs, and the path of that for scontrol.
 	script, command string
@@ -99,7 +102,11 @@ func (r *request) options() []option {
 			}
 			return errors.New("only block is supported")
 		}},
-		{"begin", 'b', "TIME", "", unsupported("use --hold and scontrol release, or a job with a schedule")},
+		{"begin", 'b', "TIME", "do not start before this, such as 16:00 or now+1hour", func(v string) (err error) {
+			r.begin, err = parseBegin(v, time.Now())
+			return err
+		}},
+		{"propagate", 0, "[LIMITS]", "the resource limits to pass: ALL, NONE or a list such as STACK", r.setPropagate},
 		{"reservation", 0, "NAME", "", unsupported("use --partition or --nodelist")},
 		{"licenses", 'L', "NAMES", "", unsupported("take a lock in /dc/lock")},
 		{"wckey", 0, "KEY", "", ignore},

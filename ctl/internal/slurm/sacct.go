@@ -17,15 +17,14 @@ const (
 	accountingBrief   = "JobID,State,ExitCode"
 )
 
-// accountingFields are in alphabetical order, which decides what an abbreviation means. Those of usage are empty,
-// because the records of jobs have none.
+// accountingFields are in alphabetical order, which decides what an abbreviation means. Virtual memory is not measured.
 var accountingFields = fields[jobRow]{
 	{"", "Account", "", 10, jobRow.account},
 	{"", "AllocCPUS", "", 10, decimal(jobRow.cores)},
 	{"", "AllocNodes", "", 10, onceStarted(decimal(jobRow.nodeCount), "0")},
 	{"", "AllocTRES", "", 10, onceStarted(jobRow.resources, "")},
-	{"", "AveCPU", "", 10, fixed[jobRow]("")},
-	{"", "AveRSS", "", 10, fixed[jobRow]("")},
+	{"", "AveCPU", "", 10, ofStep(consumed(averageCPU))},
+	{"", "AveRSS", "", 10, ofStep(consumed(maxRSS))},
 	{"", "AveVMSize", "", 10, fixed[jobRow]("")},
 	{"", "Cluster", "", 10, fixed[jobRow](clusterName)},
 	{"", "Comment", "", 14, ofJob(func(r jobRow) string { return r.job.Comment })},
@@ -40,7 +39,7 @@ var accountingFields = fields[jobRow]{
 	{"", "JobID", "", -12, jobRow.shownID},
 	{"", "JobIDRaw", "", -12, jobRow.shownRawID},
 	{"", "JobName", "", 10, jobRow.accountedName},
-	{"", "MaxRSS", "", 10, fixed[jobRow]("")},
+	{"", "MaxRSS", "", 10, ofStep(consumed(maxRSS))},
 	{"", "MaxVMSize", "", 10, fixed[jobRow]("")},
 	{"", "NCPUS", "", 10, decimal(jobRow.cores)},
 	{"", "NNodes", "", 8, decimal(jobRow.nodeCount)},
@@ -56,13 +55,13 @@ var accountingFields = fields[jobRow]{
 	{"", "Start", "", 19, jobRow.accountedStart},
 	{"", "State", "", 10, func(r jobRow) string { return string(r.accountedState()) }},
 	{"", "Submit", "", 19, jobRow.submitted},
-	{"", "SystemCPU", "", 10, fixed[jobRow]("")},
+	{"", "SystemCPU", "", 10, consumed(systemCPU)},
 	{"", "Timelimit", "", 10, ofJob(func(r jobRow) string { return r.limited(r.limit(), longClock) })},
 	{"", "TimelimitRaw", "", 10, ofJob(func(r jobRow) string { return r.limited(r.limit(), inMinutes) })},
-	{"", "TotalCPU", "", 10, fixed[jobRow]("")},
+	{"", "TotalCPU", "", 10, consumed(totalCPU)},
 	{"", "UID", "", 6, ofJob(decimal(jobRow.uid))},
 	{"", "User", "", 9, ofJob(jobRow.userName)},
-	{"", "UserCPU", "", 10, fixed[jobRow]("")},
+	{"", "UserCPU", "", 10, consumed(userCPU)},
 	{"", "WorkDir", "", 20, ofJob(jobRow.workdir)},
 }
 

@@ -122,13 +122,8 @@ func (e *Env) readBatch(args []string) (*batchOptions, error) {
 	case script.DcLine > 0:
 		e.warnf("line %d is ignored: #dc lines count only in /dc/jobs/new", script.DcLine)
 	}
-	for _, v := range inputVariables {
-		if value := e.getenv("SBATCH_" + v[0]); value != "" {
-			o := options[slices.IndexFunc(options, func(o option) bool { return o.long == v[1] })]
-			if err := o.set(value); err != nil {
-				return nil, fmt.Errorf("SBATCH_%s: %w", v[0], err)
-			}
-		}
+	if err := e.readInputVariables(options, "SBATCH_"); err != nil {
+		return nil, err
 	}
 	if _, err := e.parse(options, args, afterOptions); err != nil {
 		return nil, err
@@ -141,6 +136,19 @@ func (e *Env) readBatch(args []string) (*batchOptions, error) {
 	}
 	b.stderr = cmp.Or(b.stderr, b.stdout)
 	return b, nil
+}
+
+// readInputVariables sets those of the options that a variable with the prefix stands for.
+func (e *Env) readInputVariables(options []option, prefix string) error {
+	for _, v := range inputVariables {
+		at := slices.IndexFunc(options, func(o option) bool { return o.long == v[1] })
+		if value := e.getenv(prefix + v[0]); value != "" && at >= 0 {
+			if err := options[at].set(value); err != nil {
+				return fmt.Errorf("%s%s: %w", prefix, v[0], err)
+			}
+		}
+	}
+	return nil
 }
 
 // readScript sets what the job runs, and its default name.

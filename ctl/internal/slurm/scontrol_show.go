@@ -75,7 +75,8 @@ func (r jobRow) record(details bool) (lines record) {
 	lines.addf("Requeue=%d Restarts=%d BatchFlag=1 ExitCode=%s", r.requeue(), r.restarts, r.exitCode())
 	lines.addf("RunTime=%s TimeLimit=%s", longClock(r.elapsed()), r.limited(r.limit(), longClock))
 	lines.addf("SubmitTime=%s", r.submitted())
-	lines.addf("StartTime=%s EndTime=%s", formatDate(r.startMs, "Unknown"), formatDate(r.expectedEndMs(), "Unknown"))
+	lines.addf("StartTime=%s EndTime=%s",
+		formatDate(r.expectedStartMs(), "Unknown"), formatDate(r.expectedEndMs(), "Unknown"))
 	lines.addf("Partition=%s", j.partition())
 	if lines.addf("NodeList=%s", r.nodeList()); len(r.nodes) > 0 {
 		lines.addf("BatchHost=%s", r.batchHost())

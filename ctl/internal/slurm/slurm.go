@@ -53,6 +53,7 @@ func commands() map[string]command {
 		"sinfo":    {usage: "[OPTION...]", run: sinfo},
 		"scontrol": {usage: controlUsage, run: scontrol},
 		"sacctmgr": {usage: "[OPTION...] list user|account|association|cluster [NAME] [format=FIELDS]", run: sacctmgr},
+		"salloc":   {usage: "[OPTION...] [COMMAND [ARG...]]", run: salloc, ownSignals: true},
 		"srun":     {usage: "[OPTION...] COMMAND [ARG...]", run: srun, ownSignals: true},
 	}
 }

@@ -46,7 +46,7 @@ var queueFields = fields[jobRow]{
 	{"%R", "ReasonList", "NODELIST(REASON)", 0, jobRow.nodesOrReason},
 	{"", "Requeue", "REQUEUE", 0, decimal(jobRow.requeue)},
 	{"", "RestartCnt", "RESTART_COUNT", 0, func(r jobRow) string { return fmt.Sprint(r.restarts) }},
-	{"%S", "StartTime", "START_TIME", 0, func(r jobRow) string { return formatDate(r.startMs, "N/A") }},
+	{"%S", "StartTime", "START_TIME", 0, func(r jobRow) string { return formatDate(r.expectedStartMs(), "N/A") }},
 	{"%T", "State", "STATE", 0, func(r jobRow) string { return string(r.state) }},
 	{"%t", "StateCompact", "ST", 0, func(r jobRow) string { return stateCodes[r.state] }},
 	{"", "StdErr", "STDERR", 0, jobRow.stderr},

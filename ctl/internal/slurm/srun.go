@@ -52,7 +52,12 @@ func srun(ctx context.Context, e *Env, args []string) error {
 	defer stop()
 	p := &stepPlan{stepOptions: o, argv: command}
 	if id == "" {
-		return e.runAsJob(interrupted, p)
+		return e.runAsJob(interrupted, p, func(ended context.Context, _ submitted) (int, error) {
+			if p.terminal {
+				return e.openTerminal(interrupted, p)
+			}
+			return (&step{stepPlan: p, e: e}).run(ended, nodeListVariables(p.hosts))
+		})
 	}
 	return e.runInJob(interrupted, p, id)
 }
@@ -76,10 +81,18 @@ func (e *Env) runInJob(interrupted context.Context, p *stepPlan, id string) (err
 		return err
 	}
 	switch p.local = slices.Index(p.hosts, e.getenv("DC_NODE")); {
+	case e.getenv(allocationVariable) != "":
+		if err := e.enterAllocation(p, id); err != nil {
+			return err
+		}
+		if p.terminal {
+			status, err := e.openTerminal(interrupted, p)
+			return cmp.Or(err, error(exitStatus(status)))
+		}
 	case p.local < 0:
 		return errors.New("steps start only from the job's script and from its other steps")
 	case p.terminal:
-		return errors.New("--pty is supported only for a new job")
+		return errors.New("--pty is supported only for a new job, and below salloc")
 	}
 	if tasks, _ := strconv.Atoi(e.getenv("SLURM_NTASKS")); tasks > 0 {
 		p.jobTasks = tasks
@@ -110,7 +123,9 @@ func (e *Env) runInJob(interrupted context.Context, p *stepPlan, id string) (err
 	if err != nil {
 		return err
 	}
-	s.awaitLost(interrupted)
+	if p.local >= 0 { // a job of salloc is never requeued
+		s.awaitLost(interrupted)
+	}
 	return exitStatus(status)
 }
 

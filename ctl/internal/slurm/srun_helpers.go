@@ -38,6 +38,8 @@ func (e *Env) runAsHelper(ctx context.Context, args []string) error {
 		return e.passResult()
 	case verb == "terminal" && len(args) > 3:
 		return e.runOnTerminal(args[0], args[1], args[2], args[3:])
+	case verb == "limit" && len(args) > 2:
+		return e.runLimited(args[0], args[1], args[2:])
 	case verb == "ping":
 		return nil
 	default:

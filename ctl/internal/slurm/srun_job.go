@@ -32,8 +32,12 @@ const (
 	srunTimeout = time.Minute
 )
 
-// runAsJob submits a job, and runs the step in it.
-func (e *Env) runAsJob(interrupted context.Context, p *stepPlan) error {
+// A jobUse is what srun or salloc does with its job. It returns the job's exit status. ended is cancelled when the job
+// has ended.
+type jobUse func(ended context.Context, j submitted) (status int, err error)
+
+// runAsJob submits a job that lasts while it is used.
+func (e *Env) runAsJob(interrupted context.Context, p *stepPlan, use jobUse) error {
 	if p.terminal && max(p.tasks, p.tasksPerNode) > 1 {
 		return errors.New("--pty is supported only with one task")
 	}
@@ -51,7 +55,7 @@ func (e *Env) runAsJob(interrupted context.Context, p *stepPlan) error {
 	ended, end := context.WithCancelCause(context.WithoutCancel(interrupted))
 	defer end(nil)
 	go func() { end(e.awaitEnd(ended, j)) }()
-	status, err := e.runInNewJob(interrupted, ended, p, j, r.name)
+	status, err := e.runInNewJob(interrupted, ended, p, j, use)
 	if err != nil || interrupted.Err() != nil {
 		bounded, cancel := context.WithTimeout(context.WithoutCancel(interrupted), dc.OpTimeout)
 		defer cancel()
@@ -79,8 +83,8 @@ func (e *Env) awaitEnd(ctx context.Context, j submitted) error {
 	return fmt.Errorf("job %d has ended: %s", j.id, strings.ReplaceAll(strings.TrimSpace(string(text)), "\n", "; "))
 }
 
-// runInNewJob waits for a job and runs its only step. ended is cancelled when the job has ended.
-func (e *Env) runInNewJob(interrupted, ended context.Context, p *stepPlan, j submitted, name string) (int, error) {
+// runInNewJob waits for a job and uses it.
+func (e *Env) runInNewJob(interrupted, ended context.Context, p *stepPlan, j submitted, use jobUse) (int, error) {
 	if err := e.awaitAllocation(interrupted, p, j); err != nil {
 		return 0, err
 	}
@@ -88,20 +92,13 @@ func (e *Env) runInNewJob(interrupted, ended context.Context, p *stepPlan, j sub
 	if u, err := user.LookupId(login); err == nil {
 		login = u.Username
 	}
-	p.names = map[string]string{"j": id, "A": id, "a": "0", "u": login, "x": name}
+	p.names = map[string]string{"j": id, "A": id, "a": "0", "u": login, "x": p.spec.Sbatch.Name}
 	result, err := e.enterTask(j.name, 0, "result")
 	if err != nil {
 		return 0, err
 	}
 	defer result.Close()
-	var status int
-	if p.terminal {
-		mount, _ := e.Mount() // it has been found
-		args := append([]string{"terminal", mount, p.chdir, strings.Join(p.hosts, ",")}, p.argv...)
-		status, err = e.Terminal(interrupted, j.name, helperCommand(args...))
-	} else {
-		status, err = (&step{stepPlan: p, e: e}).run(ended, nodeListVariables(p.hosts))
-	}
+	status, err := use(ended, j)
 	if err != nil || interrupted.Err() != nil {
 		return status, err
 	}
@@ -113,6 +110,13 @@ func (e *Env) runInNewJob(interrupted, ended context.Context, p *stepPlan, j sub
 		e.report(how)
 	}
 	return status, nil
+}
+
+// openTerminal runs the command of srun --pty on the job's first node.
+func (e *Env) openTerminal(interrupted context.Context, p *stepPlan) (status int, err error) {
+	mount, _ := e.Mount() // it has been found
+	args := append([]string{"terminal", mount, p.chdir, strings.Join(p.hosts, ",")}, p.argv...)
+	return e.Terminal(interrupted, p.job, helperCommand(args...))
 }
 
 // awaitAllocation gives the step all of a job, once that runs.
@@ -135,6 +139,7 @@ func (e *Env) awaitAllocation(interrupted context.Context, p *stepPlan, j submit
 	} else if told {
 		p.inform(e, "job %d has been allocated resources", j.id)
 	}
+	p.spec = spec
 	p.jobShare, p.ranks, p.local = &jobShare{job: j.name, hosts: hosts}, spec.Sbatch.Layout(), -1
 	for node := range hosts {
 		p.used = append(p.used, node)
@@ -176,8 +181,11 @@ func (e *Env) passResult() error {
 // runOnTerminal becomes the command of srun --pty. It is no step, so it can start steps on all cores.
 func (e *Env) runOnTerminal(mount, dir, nodes string, command []string) error {
 	n := &nodeStep{e: e, launch: launch{Mount: mount, Dir: dir, Umask: 0o022, Inherit: true}}
+	if mask, ok := jobspec.ParseUmask(e.getenv(jobspec.UmaskVariable)); ok {
+		n.Umask = mask
+	}
 	env, err := n.enterDir()
-	if err != nil {
+	if err = cmp.Or(err, e.setLimits()); err != nil {
 		return err
 	}
 	e.Environ = nil
@@ -186,6 +194,5 @@ func (e *Env) runOnTerminal(mount, dir, nodes string, command []string) error {
 	if err == nil || errors.Is(err, exec.ErrDot) {
 		err = unix.Exec(program, command, e.Environ)
 	}
-	e.report(fmt.Errorf("execve(): %s: %v", command[0], startErrno(err)))
-	return exitStatus(startErrno(err))
+	return e.cannotExecute(command[0], err)
 }

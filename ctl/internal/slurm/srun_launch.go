@@ -10,8 +10,6 @@ import (
 	"strconv"
 	"strings"
 
-	"golang.org/x/sys/unix"
-
 	"missingos/scheduler/jobspec"
 )
 
@@ -21,9 +19,10 @@ type stepPlan struct {
 	*jobShare
 	argv  []string
 	id    int
-	used  []int // the nodes
-	ranks []int // on each of them
-	local int   // the node whose task runs srun, or -1
+	used  []int         // the nodes
+	ranks []int         // on each of them
+	local int           // the node whose task runs srun, or -1
+	spec  *jobspec.Spec // of the job, if this process has submitted it
 	// names has what the symbols of file name patterns stand for, where that is the same for all steps.
 	names map[string]string
 }
@@ -99,10 +98,10 @@ func (p *stepPlan) launches(env []string, mount string) (all []launch) {
 		total, names = total+p.ranks[i], append(names, p.hosts[node])
 	}
 	common := launch{
-		Command: p.argv, Dir: p.chdir, Mount: mount, Inherit: p.local < 0, Umask: unix.Umask(0),
+		Command: p.argv, Dir: p.chdir, Mount: mount, Inherit: p.spec != nil, Umask: ownUmask(), Limits: p.limits(),
 		Unbuffered: p.unbuffered, Append: p.appends, PMI: !p.noPMI,
 	}
-	if unix.Umask(common.Umask); p.label {
+	if p.label {
 		common.Label = len(strconv.Itoa(total - 1))
 	}
 	env = slices.DeleteFunc(env, func(entry string) bool { return strings.HasPrefix(entry, "PMI_") })

@@ -159,6 +159,7 @@ func (n *nodeStep) prepare(l rankLaunch, env []string) (_ *rank, err error) {
 	if errors.Is(r.cmd.Err, exec.ErrDot) { // Slurm looks in the working directory too
 		r.cmd.Err = nil
 	}
+	limitRank(r.cmd, n.Limits)
 	r.cmd.Env = slices.Concat(env, l.Env)
 	r.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: unix.SIGKILL}
 	r.theirs, r.input = make([]*os.File, 3), make(chan *inputChunk, inputWindow)

@@ -99,6 +99,6 @@ func (e *Env) stepEnvironment(export string) (env []string) {
 
 func (o *stepOptions) inform(e *Env, format string, args ...any) {
 	if !o.quiet {
-		fmt.Fprintf(e.Stderr, "srun: "+format+"\n", args...)
+		fmt.Fprintf(e.Stderr, e.command+": "+format+"\n", args...)
 	}
 }

@@ -11,6 +11,7 @@ type launch struct {
 	Dir     string
 	Mount   string // where srun has /dc; Dir and the names of files may lead through it
 	Umask   int
+	Limits  map[string]string // soft ones, by the variables of jobspec.Rlimit
 	Ranks   []rankLaunch
 
 	Label                   int // the width of the ranks' numbers before their lines; 0 for none

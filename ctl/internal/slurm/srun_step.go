@@ -92,7 +92,7 @@ func (s *step) run(ctx context.Context, env []string) (int, error) {
 	defer signal.Stop(signals)
 	s.start(s.launches(env, mount))
 	var limit <-chan time.Time
-	if d := s.duration(); d > 0 && s.local >= 0 { // else it is the job's
+	if d := s.duration(); d > 0 && s.spec == nil { // else it is the job's
 		limit = time.After(d)
 	}
 	for left, cancelled := len(s.helpers), ctx.Done(); left > 0; {

@@ -3,6 +3,7 @@ package slurm
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"missingos/srv/dc/work"
 )
@@ -56,6 +57,17 @@ func newJob(b *work.BatchJob) *job {
 	return j
 }
 
+// beginTime is the reason of a job that waits for the time of --begin.
+const beginTime = "BeginTime"
+
+// expectedStartMs is 0 if the start is not known.
+func (el *element) expectedStartMs() int64 {
+	if el.reason == beginTime {
+		return el.job.BeginMs
+	}
+	return el.startMs
+}
+
 func (j *job) pendingReason() string {
 	active := 0
 	for _, t := range j.Tasks {
@@ -68,6 +80,8 @@ func (j *job) pendingReason() string {
 		return "JobHeldUser"
 	case j.Phase == work.Word(work.Job_WAITING):
 		return "Dependency"
+	case j.BeginMs > time.Now().UnixMilli():
+		return beginTime
 	case j.Array != nil && j.Array.Parallel > 0 && active >= j.Array.Parallel:
 		return "JobArrayTaskLimit"
 	}
@@ -83,6 +97,7 @@ func (el *element) setTask(t *work.BatchTask) {
 	if el.startMs, el.endMs = t.PlacedMs, t.EndedMs; t.Attempt > 0 {
 		el.nodes, el.restarts = []string{t.Node}, t.Attempt-1
 	}
+	el.usage = t.Usage
 	if t.Exit != nil {
 		el.exit = *t.Exit
 	}
@@ -116,9 +131,12 @@ func taskState(t *work.BatchTask, paused bool) (_ state, reason string) {
 // the script, so it decides unless only another task has failed.
 func (j *job) joinTasks() element {
 	whole := j.elements[0]
-	whole.nodes = nil
+	whole.nodes, whole.usage = nil, work.BatchUsage{}
 	for _, el := range j.elements {
 		whole.nodes, whole.startMs = append(whole.nodes, el.nodes...), cmp.Or(whole.startMs, el.startMs)
+		whole.usage.UserMicros += el.usage.UserMicros
+		whole.usage.SystemMicros += el.usage.SystemMicros
+		whole.usage.MaxRSSBytes = max(whole.usage.MaxRSSBytes, el.usage.MaxRSSBytes)
 	}
 	broken := slices.IndexFunc(j.elements, func(el element) bool { return el.state.ended() && el.reason != "" })
 	placed := slices.ContainsFunc(j.elements, func(el element) bool { return el.state.onNodes() })

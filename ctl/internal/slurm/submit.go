@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 	"unicode/utf8"
 
 	"missingos/scheduler/jobspec"
@@ -118,6 +119,9 @@ func (e *Env) translate(ctx context.Context, r *request, a *allocation) (specTex
 		"requeue": strconv.FormatBool(!r.noRequeue), "singleton": strconv.FormatBool(singleton),
 		"signal": r.signal, "mount": where.mount,
 	}
+	if !r.begin.IsZero() {
+		section["begin"] = r.begin.UTC().Format(time.RFC3339)
+	}
 	for _, key := range slices.Sorted(maps.Keys(section)) {
 		spec.text("sbatch."+key, section[key])
 	}
@@ -132,6 +136,7 @@ func (e *Env) translate(ctx context.Context, r *request, a *allocation) (specTex
 // environment returns the job's variables, as NAME=VALUE.
 func (e *Env) environment(r *request, a *allocation, where *locations) (all []string) {
 	env := e.exported(r.export)
+	e.addInherited(env, r)
 	given := func(name string, n int64) {
 		if n > 0 {
 			env[name] = strconv.FormatInt(n, 10)
@@ -171,7 +176,7 @@ func (e *Env) exported(export string) map[string]string {
 	for _, entry := range e.Environ {
 		name, value, _ := strings.Cut(entry, "=")
 		ofJob := inJob && (strings.HasPrefix(name, "SLURM") || strings.HasPrefix(name, "PMI_"))
-		if !ofJob && !slices.Contains([]string{"DC_DIR", "DC_MOUNT", "DC_ROOT"}, name) {
+		if !ofJob && !slices.Contains([]string{"DC_DIR", "DC_MOUNT", "DC_ROOT", allocationVariable}, name) {
 			own[name] = value
 		}
 	}

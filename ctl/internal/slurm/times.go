@@ -50,11 +50,30 @@ var (
 )
 
 // parseTime reads the formats of sacct(1). What a text leaves out is taken from now, as is the zone.
-func parseTime(text string, now time.Time) (time.Time, error) {
+func parseTime(text string, now time.Time) (time.Time, error) { return readTime(text, now, false) }
+
+// parseBegin reads the value of --begin. It returns the zero time for one that has come.
+func parseBegin(text string, now time.Time) (time.Time, error) {
+	t, err := readTime(text, now, true)
+	if err != nil || !t.After(now) {
+		return time.Time{}, err
+	}
+	return t, nil
+}
+
+// readTime with next takes a time of day, or a day without a year, that has passed for the next such one.
+func readTime(text string, now time.Time, next bool) (time.Time, error) {
 	upper := strings.ToUpper(text)
 	year, month, day := now.Date()
+	at := func(hour, minute, second int) time.Time {
+		t := time.Date(year, month, day, hour, minute, second, 0, now.Location())
+		if next && upper != "TODAY" && t.Unix() < now.Unix() {
+			return t.AddDate(0, 0, 1)
+		}
+		return t
+	}
 	if hour, ok := namedHours[upper]; ok {
-		return time.Date(year, month, day, hour, 0, 0, 0, now.Location()), nil
+		return at(hour, 0, 0), nil
 	}
 	if m := relativeTime.FindStringSubmatch(upper); m != nil {
 		count, _ := strconv.ParseInt(m[1], 10, 64)
@@ -66,7 +85,7 @@ func parseTime(text string, now time.Time) (time.Time, error) {
 	}
 	for _, clock := range clockLayouts {
 		if t, err := time.Parse(clock, upper); err == nil {
-			return time.Date(year, month, day, t.Hour(), t.Minute(), t.Second(), 0, now.Location()), nil
+			return at(t.Clock()), nil
 		}
 	}
 	for _, date := range dayLayouts {
@@ -78,6 +97,8 @@ func parseTime(text string, now time.Time) (time.Time, error) {
 			if t, err := time.Parse(layout, upper); err == nil {
 				if t.Year() != 0 {
 					year = t.Year()
+				} else if next && (t.Month() < month || t.Month() == month && t.Day() < day) {
+					year++
 				}
 				return time.Date(year, t.Month(), t.Day(), t.Hour(), t.Minute(), t.Second(), 0, now.Location()), nil
 			}

@@ -265,12 +265,30 @@ func FuzzJobIDs(f *testing.F) {
 	})
 }
 
+// The times are those that Slurm 22.05 gives.
+func TestBeginTimes(t *testing.T) {
+	now := time.Date(2026, 12, 31, 10, 28, 17, 0, time.UTC)
+	for text, want := range map[string]string{
+		"now+1hour": "2026-12-31T11:28:17", "now+60": "2026-12-31T10:29:17", "09:00": "2027-01-01T09:00:00",
+		"noon": "2026-12-31T12:00:00", "midnight": "2027-01-01T00:00:00", "tomorrow": "2027-01-01T00:00:00",
+		"01/05": "2027-01-05T00:00:00", "12/30": "2027-12-30T00:00:00", "today": "", "2020-01-01": "",
+	} {
+		got, err := parseBegin(text, now)
+		if err != nil || got.IsZero() != (want == "") || want != "" && got.Format(dateLayout) != want {
+			t.Errorf("%s: got %v, %v; want %q", text, got, err, want)
+		}
+	}
+}
+
 func FuzzTimes(f *testing.F) {
 	f.Add("now-1hour")
 	f.Add("03/01/25-10:00:01")
 	f.Fuzz(func(t *testing.T, text string) {
 		if at, err := parseTime(text, viewTime); err == nil && at.Location() != viewTime.Location() {
 			t.Errorf("%q gives %v, in another zone", text, at)
+		}
+		if at, _ := parseBegin(text, viewTime); !at.IsZero() && !at.After(viewTime) {
+			t.Errorf("%q begins in the past, at %v", text, at)
 		}
 	})
 }

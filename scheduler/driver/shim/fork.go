@@ -27,6 +27,11 @@ type forker struct {
 
 	mu      sync.Mutex // held across a fork, so that a child is known before it is reaped
 	waiters map[int]chan unix.WaitStatus
+
+	reaping sync.Mutex // held by whoever waits for children
+
+	counting sync.Mutex
+	consumed Consumed
 }
 
 // open opens the cgroups while they can be seen, and starts the thread.
@@ -193,9 +198,11 @@ const lastChild = 0
 
 // reap buries children until the first process is among them.
 func (f *forker) reap(first int) unix.WaitStatus {
+	f.reaping.Lock()
+	defer f.reaping.Unlock()
 	for {
 		var ws unix.WaitStatus
-		switch pid, err := unix.Wait4(-1, &ws, 0, nil); {
+		switch pid, err := f.wait(&ws); {
 		case err == nil:
 			f.mu.Lock()
 			if ended := f.waiters[pid]; ended != nil {

@@ -134,6 +134,8 @@ type Exit struct {
 
 	OutOfMemory bool `json:",omitempty"` // set by the daemon: Reason tells of an OOM kill
 	TimedOut    bool `json:",omitempty"` // the first reason to end it was its time limit
+
+	Consumed Consumed `json:",omitzero"` // of a task of sbatch
 }
 
 // Exit codes of a task that has not begun, as a shell's.

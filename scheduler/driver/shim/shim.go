@@ -261,9 +261,12 @@ func (s *shim) finish(exit Exit) (vacant bool) {
 		s.killAll()
 	}
 	s.endSyslog()
-	drained := make(chan struct{})
+	drained, counts := make(chan struct{}), !vacant && s.pid != 0 && s.measures()
 	go func() {
 		s.pumps.Wait()
+		if counts {
+			s.forker.countKilled()
+		}
 		close(drained)
 	}()
 	select { // nobody is left who could write, unless a descriptor was passed to somebody else
@@ -274,6 +277,7 @@ func (s *shim) finish(exit Exit) (vacant bool) {
 	if s.exit.Cause != Itself {
 		exit.Cause, exit.Reason, exit.TimedOut = s.exit.Cause, s.exit.Reason, s.exit.TimedOut
 	}
+	exit.Consumed = s.forker.takeConsumed()
 	if text, err := json.Marshal(exit); err == nil {
 		_ = s.dir.WriteFile(ExitFile, text, 0o600) // on a full disk the message has to do
 	}

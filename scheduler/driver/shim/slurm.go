@@ -16,7 +16,7 @@ const (
 )
 
 // SlurmCommands are the links to dcctl in that directory.
-var SlurmCommands = []string{"sacct", "sacctmgr", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "srun"}
+var SlurmCommands = []string{"sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "srun"}
 
 // Slurm is what a task of sbatch gets.
 type Slurm struct {

@@ -33,6 +33,7 @@ type BatchJob struct {
 	Need        Quantities        `json:"need"`            // of each
 	Array       *BatchArray       `json:"array,omitempty"`
 	TimeMs      int64             `json:"time_ms,omitempty"`
+	BeginMs     int64             `json:"begin_ms,omitempty"`
 	Partition   string            `json:"partition,omitempty"`
 	Account     string            `json:"account,omitempty"`
 	Processes   uint32            `json:"ntasks"`
@@ -77,6 +78,15 @@ type BatchTask struct {
 	Lost        bool   `json:"lost,omitempty"`
 	TimedOut    bool   `json:"timed_out,omitempty"`
 	OutOfMemory bool   `json:"oom,omitempty"`
+
+	Usage BatchUsage `json:"usage,omitzero"`
+}
+
+// A BatchUsage is what the processes of an ended task of sbatch have used.
+type BatchUsage struct {
+	UserMicros   int64 `json:"user_micros"`
+	SystemMicros int64 `json:"system_micros"`
+	MaxRSSBytes  int64 `json:"max_rss_bytes"` // of the largest process
 }
 
 // A NodeLine is a line of nodes.json.

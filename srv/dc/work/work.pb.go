@@ -492,7 +492,7 @@ func (x Control_Verb) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Control_Verb.Descriptor instead.
 func (Control_Verb) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{20, 0}
+	return file_work_proto_rawDescGZIP(), []int{21, 0}
 }
 
 type Decision_What int32
@@ -568,7 +568,7 @@ func (x Decision_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Decision_What.Descriptor instead.
 func (Decision_What) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{24, 0}
+	return file_work_proto_rawDescGZIP(), []int{25, 0}
 }
 
 type Outcome_What int32
@@ -623,7 +623,7 @@ func (x Outcome_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Outcome_What.Descriptor instead.
 func (Outcome_What) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{25, 0}
+	return file_work_proto_rawDescGZIP(), []int{26, 0}
 }
 
 type Look_At int32
@@ -684,7 +684,7 @@ func (x Look_At) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Look_At.Descriptor instead.
 func (Look_At) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{34, 0}
+	return file_work_proto_rawDescGZIP(), []int{35, 0}
 }
 
 type LocalVolume_State int32
@@ -736,7 +736,7 @@ func (x LocalVolume_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LocalVolume_State.Descriptor instead.
 func (LocalVolume_State) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{43, 0}
+	return file_work_proto_rawDescGZIP(), []int{44, 0}
 }
 
 // A Job is one run of a name.
@@ -1609,6 +1609,7 @@ type Sbatch struct {
 	Hold      bool     `protobuf:"varint,13,opt,name=hold,proto3" json:"hold,omitempty"`
 	NoRequeue bool     `protobuf:"varint,14,opt,name=no_requeue,json=noRequeue,proto3" json:"no_requeue,omitempty"`
 	Singleton bool     `protobuf:"varint,15,opt,name=singleton,proto3" json:"singleton,omitempty"`
+	BeginMs   int64    `protobuf:"varint,16,opt,name=begin_ms,json=beginMs,proto3" json:"begin_ms,omitempty"` // no task is placed earlier; behind the gate of 0.14
 	// These are for the job's owner only.
 	Comment       string `protobuf:"bytes,20,opt,name=comment,proto3" json:"comment,omitempty"`
 	Command       string `protobuf:"bytes,21,opt,name=command,proto3" json:"command,omitempty"`
@@ -1753,6 +1754,13 @@ func (x *Sbatch) GetSingleton() bool {
 		return x.Singleton
 	}
 	return false
+}
+
+func (x *Sbatch) GetBeginMs() int64 {
+	if x != nil {
+		return x.BeginMs
+	}
+	return 0
 }
 
 func (x *Sbatch) GetComment() string {
@@ -2073,6 +2081,7 @@ type Task struct {
 	HealthyUntilMs int64                  `protobuf:"varint,21,opt,name=healthy_until_ms,json=healthyUntilMs,proto3" json:"healthy_until_ms,omitempty"` // when it last ceased to be ready after having been so for Shape.healthy_ms
 	OutOfMemory    bool                   `protobuf:"varint,22,opt,name=out_of_memory,json=outOfMemory,proto3" json:"out_of_memory,omitempty"`          // a process of this attempt was killed for lack of memory
 	TimedOut       bool                   `protobuf:"varint,23,opt,name=timed_out,json=timedOut,proto3" json:"timed_out,omitempty"`                     // this attempt was ended by its time limit
+	Consumed       *Consumed              `protobuf:"bytes,24,opt,name=consumed,proto3" json:"consumed,omitempty"`                                      // by this attempt, once it has ended
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -2268,6 +2277,74 @@ func (x *Task) GetTimedOut() bool {
 	return false
 }
 
+func (x *Task) GetConsumed() *Consumed {
+	if x != nil {
+		return x.Consumed
+	}
+	return nil
+}
+
+// Consumed is what the processes of an attempt have used. It is set behind the gate of 0.14.
+type Consumed struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	UserMicros    int64                  `protobuf:"varint,1,opt,name=user_micros,json=userMicros,proto3" json:"user_micros,omitempty"`
+	SystemMicros  int64                  `protobuf:"varint,2,opt,name=system_micros,json=systemMicros,proto3" json:"system_micros,omitempty"`
+	MaxRssBytes   int64                  `protobuf:"varint,3,opt,name=max_rss_bytes,json=maxRssBytes,proto3" json:"max_rss_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Consumed) Reset() {
+	*x = Consumed{}
+	mi := &file_work_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Consumed) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Consumed) ProtoMessage() {}
+
+func (x *Consumed) ProtoReflect() protoreflect.Message {
+	mi := &file_work_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Consumed.ProtoReflect.Descriptor instead.
+func (*Consumed) Descriptor() ([]byte, []int) {
+	return file_work_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *Consumed) GetUserMicros() int64 {
+	if x != nil {
+		return x.UserMicros
+	}
+	return 0
+}
+
+func (x *Consumed) GetSystemMicros() int64 {
+	if x != nil {
+		return x.SystemMicros
+	}
+	return 0
+}
+
+func (x *Consumed) GetMaxRssBytes() int64 {
+	if x != nil {
+		return x.MaxRssBytes
+	}
+	return 0
+}
+
 // Sealed says which bytes of an attempt's outputs are kept: in /dc/data, unless their span has them.
 type Sealed struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2279,7 +2356,7 @@ type Sealed struct {
 
 func (x *Sealed) Reset() {
 	*x = Sealed{}
-	mi := &file_work_proto_msgTypes[12]
+	mi := &file_work_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2291,7 +2368,7 @@ func (x *Sealed) String() string {
 func (*Sealed) ProtoMessage() {}
 
 func (x *Sealed) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[12]
+	mi := &file_work_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2304,7 +2381,7 @@ func (x *Sealed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sealed.ProtoReflect.Descriptor instead.
 func (*Sealed) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{12}
+	return file_work_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Sealed) GetStdout() *Span {
@@ -2333,7 +2410,7 @@ type Span struct {
 
 func (x *Span) Reset() {
 	*x = Span{}
-	mi := &file_work_proto_msgTypes[13]
+	mi := &file_work_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2345,7 +2422,7 @@ func (x *Span) String() string {
 func (*Span) ProtoMessage() {}
 
 func (x *Span) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[13]
+	mi := &file_work_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2358,7 +2435,7 @@ func (x *Span) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Span.ProtoReflect.Descriptor instead.
 func (*Span) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{13}
+	return file_work_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Span) GetStart() int64 {
@@ -2392,7 +2469,7 @@ type Tasks struct {
 
 func (x *Tasks) Reset() {
 	*x = Tasks{}
-	mi := &file_work_proto_msgTypes[14]
+	mi := &file_work_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2404,7 +2481,7 @@ func (x *Tasks) String() string {
 func (*Tasks) ProtoMessage() {}
 
 func (x *Tasks) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[14]
+	mi := &file_work_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2417,7 +2494,7 @@ func (x *Tasks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tasks.ProtoReflect.Descriptor instead.
 func (*Tasks) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{14}
+	return file_work_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Tasks) GetJob() uint64 {
@@ -2455,7 +2532,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_work_proto_msgTypes[15]
+	mi := &file_work_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2467,7 +2544,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[15]
+	mi := &file_work_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2480,7 +2557,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{15}
+	return file_work_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Node) GetId() uint64 {
@@ -2579,7 +2656,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_work_proto_msgTypes[16]
+	mi := &file_work_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2591,7 +2668,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[16]
+	mi := &file_work_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2604,7 +2681,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{16}
+	return file_work_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Event) GetWhat() string {
@@ -2647,7 +2724,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_work_proto_msgTypes[17]
+	mi := &file_work_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2659,7 +2736,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[17]
+	mi := &file_work_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2672,7 +2749,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{17}
+	return file_work_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Events) GetNumber() uint64 {
@@ -2706,7 +2783,7 @@ type Quota struct {
 
 func (x *Quota) Reset() {
 	*x = Quota{}
-	mi := &file_work_proto_msgTypes[18]
+	mi := &file_work_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2718,7 +2795,7 @@ func (x *Quota) String() string {
 func (*Quota) ProtoMessage() {}
 
 func (x *Quota) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[18]
+	mi := &file_work_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2731,7 +2808,7 @@ func (x *Quota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quota.ProtoReflect.Descriptor instead.
 func (*Quota) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{18}
+	return file_work_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Quota) GetUid() uint32 {
@@ -2758,7 +2835,7 @@ type Settings struct {
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_work_proto_msgTypes[19]
+	mi := &file_work_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2770,7 +2847,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[19]
+	mi := &file_work_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2783,7 +2860,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{19}
+	return file_work_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Settings) GetQuotas() []*Quota {
@@ -2815,7 +2892,7 @@ type Control struct {
 
 func (x *Control) Reset() {
 	*x = Control{}
-	mi := &file_work_proto_msgTypes[20]
+	mi := &file_work_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2827,7 +2904,7 @@ func (x *Control) String() string {
 func (*Control) ProtoMessage() {}
 
 func (x *Control) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[20]
+	mi := &file_work_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2840,7 +2917,7 @@ func (x *Control) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Control.ProtoReflect.Descriptor instead.
 func (*Control) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{20}
+	return file_work_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Control) GetJob() uint64 {
@@ -2897,7 +2974,7 @@ type Plan struct {
 
 func (x *Plan) Reset() {
 	*x = Plan{}
-	mi := &file_work_proto_msgTypes[21]
+	mi := &file_work_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2909,7 +2986,7 @@ func (x *Plan) String() string {
 func (*Plan) ProtoMessage() {}
 
 func (x *Plan) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[21]
+	mi := &file_work_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2922,7 +2999,7 @@ func (x *Plan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Plan.ProtoReflect.Descriptor instead.
 func (*Plan) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{21}
+	return file_work_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Plan) GetPlacements() []*Placement {
@@ -2960,7 +3037,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_work_proto_msgTypes[22]
+	mi := &file_work_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2972,7 +3049,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[22]
+	mi := &file_work_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2985,7 +3062,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{22}
+	return file_work_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Placement) GetJob() uint64 {
@@ -3037,7 +3114,7 @@ type Eviction struct {
 
 func (x *Eviction) Reset() {
 	*x = Eviction{}
-	mi := &file_work_proto_msgTypes[23]
+	mi := &file_work_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3049,7 +3126,7 @@ func (x *Eviction) String() string {
 func (*Eviction) ProtoMessage() {}
 
 func (x *Eviction) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[23]
+	mi := &file_work_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3062,7 +3139,7 @@ func (x *Eviction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Eviction.ProtoReflect.Descriptor instead.
 func (*Eviction) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{23}
+	return file_work_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Eviction) GetJob() uint64 {
@@ -3121,7 +3198,7 @@ type Decision struct {
 
 func (x *Decision) Reset() {
 	*x = Decision{}
-	mi := &file_work_proto_msgTypes[24]
+	mi := &file_work_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3133,7 +3210,7 @@ func (x *Decision) String() string {
 func (*Decision) ProtoMessage() {}
 
 func (x *Decision) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[24]
+	mi := &file_work_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3146,7 +3223,7 @@ func (x *Decision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decision.ProtoReflect.Descriptor instead.
 func (*Decision) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{24}
+	return file_work_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Decision) GetJob() uint64 {
@@ -3209,13 +3286,14 @@ type Outcome struct {
 	Near          []*Version_Near        `protobuf:"bytes,13,rep,name=near,proto3" json:"near,omitempty"`                                     // by split
 	OutOfMemory   bool                   `protobuf:"varint,14,opt,name=out_of_memory,json=outOfMemory,proto3" json:"out_of_memory,omitempty"` // see Task; only with the formats of 0.13
 	TimedOut      bool                   `protobuf:"varint,15,opt,name=timed_out,json=timedOut,proto3" json:"timed_out,omitempty"`            // likewise
+	Consumed      *Consumed              `protobuf:"bytes,16,opt,name=consumed,proto3" json:"consumed,omitempty"`                             // only of tasks of sbatch, and with the formats of 0.14
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_work_proto_msgTypes[25]
+	mi := &file_work_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3227,7 +3305,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[25]
+	mi := &file_work_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3240,7 +3318,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{25}
+	return file_work_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Outcome) GetJob() uint64 {
@@ -3348,6 +3426,13 @@ func (x *Outcome) GetTimedOut() bool {
 	return false
 }
 
+func (x *Outcome) GetConsumed() *Consumed {
+	if x != nil {
+		return x.Consumed
+	}
+	return nil
+}
+
 // A Heartbeat renews a node's lease and asks for its Orders.
 type Heartbeat struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3365,7 +3450,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_work_proto_msgTypes[26]
+	mi := &file_work_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3377,7 +3462,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[26]
+	mi := &file_work_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3390,7 +3475,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{26}
+	return file_work_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Heartbeat) GetEpoch() uint64 {
@@ -3463,7 +3548,7 @@ type Orders struct {
 
 func (x *Orders) Reset() {
 	*x = Orders{}
-	mi := &file_work_proto_msgTypes[27]
+	mi := &file_work_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3475,7 +3560,7 @@ func (x *Orders) String() string {
 func (*Orders) ProtoMessage() {}
 
 func (x *Orders) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[27]
+	mi := &file_work_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3488,7 +3573,7 @@ func (x *Orders) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orders.ProtoReflect.Descriptor instead.
 func (*Orders) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{27}
+	return file_work_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Orders) GetRevision() uint64 {
@@ -3552,7 +3637,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_work_proto_msgTypes[28]
+	mi := &file_work_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3564,7 +3649,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[28]
+	mi := &file_work_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3577,7 +3662,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{28}
+	return file_work_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Assignment) GetJob() uint64 {
@@ -3711,7 +3796,7 @@ type Peers struct {
 
 func (x *Peers) Reset() {
 	*x = Peers{}
-	mi := &file_work_proto_msgTypes[29]
+	mi := &file_work_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3723,7 +3808,7 @@ func (x *Peers) String() string {
 func (*Peers) ProtoMessage() {}
 
 func (x *Peers) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[29]
+	mi := &file_work_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3736,7 +3821,7 @@ func (x *Peers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peers.ProtoReflect.Descriptor instead.
 func (*Peers) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{29}
+	return file_work_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Peers) GetConnect() []string {
@@ -3776,7 +3861,7 @@ type Allocation struct {
 
 func (x *Allocation) Reset() {
 	*x = Allocation{}
-	mi := &file_work_proto_msgTypes[30]
+	mi := &file_work_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3788,7 +3873,7 @@ func (x *Allocation) String() string {
 func (*Allocation) ProtoMessage() {}
 
 func (x *Allocation) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[30]
+	mi := &file_work_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3801,7 +3886,7 @@ func (x *Allocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocation.ProtoReflect.Descriptor instead.
 func (*Allocation) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{30}
+	return file_work_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Allocation) GetTask() uint32 {
@@ -3876,7 +3961,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_work_proto_msgTypes[31]
+	mi := &file_work_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3888,7 +3973,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[31]
+	mi := &file_work_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3901,7 +3986,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{31}
+	return file_work_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Endpoint) GetAddress() string {
@@ -3973,7 +4058,7 @@ type Load struct {
 
 func (x *Load) Reset() {
 	*x = Load{}
-	mi := &file_work_proto_msgTypes[32]
+	mi := &file_work_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3985,7 +4070,7 @@ func (x *Load) String() string {
 func (*Load) ProtoMessage() {}
 
 func (x *Load) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[32]
+	mi := &file_work_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3998,7 +4083,7 @@ func (x *Load) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Load.ProtoReflect.Descriptor instead.
 func (*Load) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{32}
+	return file_work_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Load) GetNode() *Node {
@@ -4041,7 +4126,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_work_proto_msgTypes[33]
+	mi := &file_work_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4053,7 +4138,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[33]
+	mi := &file_work_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4066,7 +4151,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{33}
+	return file_work_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Attempt) GetJob() uint64 {
@@ -4105,7 +4190,7 @@ type Look struct {
 
 func (x *Look) Reset() {
 	*x = Look{}
-	mi := &file_work_proto_msgTypes[34]
+	mi := &file_work_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4117,7 +4202,7 @@ func (x *Look) String() string {
 func (*Look) ProtoMessage() {}
 
 func (x *Look) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[34]
+	mi := &file_work_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4130,7 +4215,7 @@ func (x *Look) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Look.ProtoReflect.Descriptor instead.
 func (*Look) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{34}
+	return file_work_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Look) GetAttempt() *Attempt {
@@ -4188,7 +4273,7 @@ type Sight struct {
 
 func (x *Sight) Reset() {
 	*x = Sight{}
-	mi := &file_work_proto_msgTypes[35]
+	mi := &file_work_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4200,7 +4285,7 @@ func (x *Sight) String() string {
 func (*Sight) ProtoMessage() {}
 
 func (x *Sight) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[35]
+	mi := &file_work_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4213,7 +4298,7 @@ func (x *Sight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sight.ProtoReflect.Descriptor instead.
 func (*Sight) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{35}
+	return file_work_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Sight) GetData() []byte {
@@ -4255,7 +4340,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_work_proto_msgTypes[36]
+	mi := &file_work_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4267,7 +4352,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[36]
+	mi := &file_work_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4280,7 +4365,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{36}
+	return file_work_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Usage) GetCpuMicros() int64 {
@@ -4316,7 +4401,7 @@ type Exec struct {
 
 func (x *Exec) Reset() {
 	*x = Exec{}
-	mi := &file_work_proto_msgTypes[37]
+	mi := &file_work_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4328,7 +4413,7 @@ func (x *Exec) String() string {
 func (*Exec) ProtoMessage() {}
 
 func (x *Exec) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[37]
+	mi := &file_work_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4341,7 +4426,7 @@ func (x *Exec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exec.ProtoReflect.Descriptor instead.
 func (*Exec) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{37}
+	return file_work_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Exec) GetAttempt() *Attempt {
@@ -4377,7 +4462,7 @@ type ExecOutput struct {
 
 func (x *ExecOutput) Reset() {
 	*x = ExecOutput{}
-	mi := &file_work_proto_msgTypes[38]
+	mi := &file_work_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4389,7 +4474,7 @@ func (x *ExecOutput) String() string {
 func (*ExecOutput) ProtoMessage() {}
 
 func (x *ExecOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[38]
+	mi := &file_work_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4402,7 +4487,7 @@ func (x *ExecOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecOutput.ProtoReflect.Descriptor instead.
 func (*ExecOutput) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{38}
+	return file_work_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ExecOutput) GetStdout() []byte {
@@ -4440,7 +4525,7 @@ type Delegation struct {
 
 func (x *Delegation) Reset() {
 	*x = Delegation{}
-	mi := &file_work_proto_msgTypes[39]
+	mi := &file_work_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4452,7 +4537,7 @@ func (x *Delegation) String() string {
 func (*Delegation) ProtoMessage() {}
 
 func (x *Delegation) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[39]
+	mi := &file_work_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4465,7 +4550,7 @@ func (x *Delegation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delegation.ProtoReflect.Descriptor instead.
 func (*Delegation) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{39}
+	return file_work_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Delegation) GetSubject() uint32 {
@@ -4523,7 +4608,7 @@ type Placed struct {
 
 func (x *Placed) Reset() {
 	*x = Placed{}
-	mi := &file_work_proto_msgTypes[40]
+	mi := &file_work_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4535,7 +4620,7 @@ func (x *Placed) String() string {
 func (*Placed) ProtoMessage() {}
 
 func (x *Placed) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[40]
+	mi := &file_work_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4548,7 +4633,7 @@ func (x *Placed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placed.ProtoReflect.Descriptor instead.
 func (*Placed) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{40}
+	return file_work_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Placed) GetNode() uint64 {
@@ -4640,7 +4725,7 @@ type Breakpoints struct {
 
 func (x *Breakpoints) Reset() {
 	*x = Breakpoints{}
-	mi := &file_work_proto_msgTypes[41]
+	mi := &file_work_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4652,7 +4737,7 @@ func (x *Breakpoints) String() string {
 func (*Breakpoints) ProtoMessage() {}
 
 func (x *Breakpoints) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[41]
+	mi := &file_work_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4665,7 +4750,7 @@ func (x *Breakpoints) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Breakpoints.ProtoReflect.Descriptor instead.
 func (*Breakpoints) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{41}
+	return file_work_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Breakpoints) GetRevision() uint64 {
@@ -4701,7 +4786,7 @@ type Breakpoint struct {
 
 func (x *Breakpoint) Reset() {
 	*x = Breakpoint{}
-	mi := &file_work_proto_msgTypes[42]
+	mi := &file_work_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4713,7 +4798,7 @@ func (x *Breakpoint) String() string {
 func (*Breakpoint) ProtoMessage() {}
 
 func (x *Breakpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[42]
+	mi := &file_work_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4726,7 +4811,7 @@ func (x *Breakpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Breakpoint.ProtoReflect.Descriptor instead.
 func (*Breakpoint) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{42}
+	return file_work_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Breakpoint) GetLine() string {
@@ -4780,7 +4865,7 @@ type LocalVolume struct {
 
 func (x *LocalVolume) Reset() {
 	*x = LocalVolume{}
-	mi := &file_work_proto_msgTypes[43]
+	mi := &file_work_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4792,7 +4877,7 @@ func (x *LocalVolume) String() string {
 func (*LocalVolume) ProtoMessage() {}
 
 func (x *LocalVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[43]
+	mi := &file_work_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4805,7 +4890,7 @@ func (x *LocalVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalVolume.ProtoReflect.Descriptor instead.
 func (*LocalVolume) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{43}
+	return file_work_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *LocalVolume) GetId() uint64 {
@@ -4909,7 +4994,7 @@ type Version_Near struct {
 
 func (x *Version_Near) Reset() {
 	*x = Version_Near{}
-	mi := &file_work_proto_msgTypes[45]
+	mi := &file_work_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4921,7 +5006,7 @@ func (x *Version_Near) String() string {
 func (*Version_Near) ProtoMessage() {}
 
 func (x *Version_Near) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[45]
+	mi := &file_work_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4956,7 +5041,7 @@ type Sight_File struct {
 
 func (x *Sight_File) Reset() {
 	*x = Sight_File{}
-	mi := &file_work_proto_msgTypes[48]
+	mi := &file_work_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4968,7 +5053,7 @@ func (x *Sight_File) String() string {
 func (*Sight_File) ProtoMessage() {}
 
 func (x *Sight_File) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[48]
+	mi := &file_work_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4981,7 +5066,7 @@ func (x *Sight_File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sight_File.ProtoReflect.Descriptor instead.
 func (*Sight_File) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{35, 0}
+	return file_work_proto_rawDescGZIP(), []int{36, 0}
 }
 
 func (x *Sight_File) GetName() string {
@@ -5139,7 +5224,7 @@ const file_work_proto_rawDesc = "" +
 	"\aRestart\x12\b\n" +
 	"\x04EXIT\x10\x00\x12\v\n" +
 	"\aFAILURE\x10\x01\x12\t\n" +
-	"\x05NEVER\x10\x02\"\x98\x04\n" +
+	"\x05NEVER\x10\x02\"\xb3\x04\n" +
 	"\x06Sbatch\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\tR\tpartition\x12\x18\n" +
@@ -5157,7 +5242,8 @@ const file_work_proto_rawDesc = "" +
 	"\x04hold\x18\r \x01(\bR\x04hold\x12\x1d\n" +
 	"\n" +
 	"no_requeue\x18\x0e \x01(\bR\tnoRequeue\x12\x1c\n" +
-	"\tsingleton\x18\x0f \x01(\bR\tsingleton\x12\x18\n" +
+	"\tsingleton\x18\x0f \x01(\bR\tsingleton\x12\x19\n" +
+	"\bbegin_ms\x18\x10 \x01(\x03R\abeginMs\x12\x18\n" +
 	"\acomment\x18\x14 \x01(\tR\acomment\x12\x18\n" +
 	"\acommand\x18\x15 \x01(\tR\acommand\x12\x18\n" +
 	"\aworkdir\x18\x16 \x01(\tR\aworkdir\x12\x14\n" +
@@ -5187,7 +5273,7 @@ const file_work_proto_rawDesc = "" +
 	"\x05image\x18\x14 \x01(\tR\x05image\x12$\n" +
 	"\x04pull\x18\x15 \x01(\v2\x10.dc.work.v1.PullR\x04pull\x1a\x1c\n" +
 	"\x04Near\x12\x14\n" +
-	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"\xf9\x06\n" +
+	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"\xab\a\n" +
 	"\x04Task\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12,\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x16.dc.work.v1.Task.StateR\x05state\x12\x18\n" +
@@ -5214,7 +5300,8 @@ const file_work_proto_rawDesc = "" +
 	"\x06sealed\x18\x14 \x01(\v2\x12.dc.work.v1.SealedR\x06sealed\x12(\n" +
 	"\x10healthy_until_ms\x18\x15 \x01(\x03R\x0ehealthyUntilMs\x12\"\n" +
 	"\rout_of_memory\x18\x16 \x01(\bR\voutOfMemory\x12\x1b\n" +
-	"\ttimed_out\x18\x17 \x01(\bR\btimedOut\"U\n" +
+	"\ttimed_out\x18\x17 \x01(\bR\btimedOut\x120\n" +
+	"\bconsumed\x18\x18 \x01(\v2\x14.dc.work.v1.ConsumedR\bconsumed\"U\n" +
 	"\x05State\x12\v\n" +
 	"\aPENDING\x10\x00\x12\n" +
 	"\n" +
@@ -5233,7 +5320,12 @@ const file_work_proto_rawDesc = "" +
 	"\tPREEMPTED\x10\x05\x12\v\n" +
 	"\aSURPLUS\x10\x06\x12\b\n" +
 	"\x04LOST\x10\a\x12\v\n" +
-	"\aCRASHED\x10\b\"\\\n" +
+	"\aCRASHED\x10\b\"t\n" +
+	"\bConsumed\x12\x1f\n" +
+	"\vuser_micros\x18\x01 \x01(\x03R\n" +
+	"userMicros\x12#\n" +
+	"\rsystem_micros\x18\x02 \x01(\x03R\fsystemMicros\x12\"\n" +
+	"\rmax_rss_bytes\x18\x03 \x01(\x03R\vmaxRssBytes\"\\\n" +
 	"\x06Sealed\x12(\n" +
 	"\x06stdout\x18\x01 \x01(\v2\x10.dc.work.v1.SpanR\x06stdout\x12(\n" +
 	"\x06stderr\x18\x02 \x01(\v2\x10.dc.work.v1.SpanR\x06stderr\"B\n" +
@@ -5347,7 +5439,7 @@ const file_work_proto_rawDesc = "" +
 	"\x12\b\n" +
 	"\x04KILL\x10\v\x12\n" +
 	"\n" +
-	"\x06RETIRE\x10\f\"\xeb\x03\n" +
+	"\x06RETIRE\x10\f\"\x9d\x04\n" +
 	"\aOutcome\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\rR\x04task\x12\x14\n" +
@@ -5364,7 +5456,8 @@ const file_work_proto_rawDesc = "" +
 	"\x06splits\x18\f \x01(\rR\x06splits\x12,\n" +
 	"\x04near\x18\r \x03(\v2\x18.dc.work.v1.Version.NearR\x04near\x12\"\n" +
 	"\rout_of_memory\x18\x0e \x01(\bR\voutOfMemory\x12\x1b\n" +
-	"\ttimed_out\x18\x0f \x01(\bR\btimedOut\"E\n" +
+	"\ttimed_out\x18\x0f \x01(\bR\btimedOut\x120\n" +
+	"\bconsumed\x18\x10 \x01(\v2\x14.dc.work.v1.ConsumedR\bconsumed\"E\n" +
 	"\x04What\x12\v\n" +
 	"\aRUNNING\x10\x00\x12\r\n" +
 	"\tSUCCEEDED\x10\x01\x12\n" +
@@ -5563,7 +5656,7 @@ func file_work_proto_rawDescGZIP() []byte {
 }
 
 var file_work_proto_enumTypes = make([]protoimpl.EnumInfo, 12)
-var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
+var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
 var file_work_proto_goTypes = []any{
 	(Job_Kind)(0),          // 0: dc.work.v1.Job.Kind
 	(Job_Phase)(0),         // 1: dc.work.v1.Job.Phase
@@ -5589,53 +5682,54 @@ var file_work_proto_goTypes = []any{
 	(*Stages)(nil),         // 21: dc.work.v1.Stages
 	(*Version)(nil),        // 22: dc.work.v1.Version
 	(*Task)(nil),           // 23: dc.work.v1.Task
-	(*Sealed)(nil),         // 24: dc.work.v1.Sealed
-	(*Span)(nil),           // 25: dc.work.v1.Span
-	(*Tasks)(nil),          // 26: dc.work.v1.Tasks
-	(*Node)(nil),           // 27: dc.work.v1.Node
-	(*Event)(nil),          // 28: dc.work.v1.Event
-	(*Events)(nil),         // 29: dc.work.v1.Events
-	(*Quota)(nil),          // 30: dc.work.v1.Quota
-	(*Settings)(nil),       // 31: dc.work.v1.Settings
-	(*Control)(nil),        // 32: dc.work.v1.Control
-	(*Plan)(nil),           // 33: dc.work.v1.Plan
-	(*Placement)(nil),      // 34: dc.work.v1.Placement
-	(*Eviction)(nil),       // 35: dc.work.v1.Eviction
-	(*Decision)(nil),       // 36: dc.work.v1.Decision
-	(*Outcome)(nil),        // 37: dc.work.v1.Outcome
-	(*Heartbeat)(nil),      // 38: dc.work.v1.Heartbeat
-	(*Orders)(nil),         // 39: dc.work.v1.Orders
-	(*Assignment)(nil),     // 40: dc.work.v1.Assignment
-	(*Peers)(nil),          // 41: dc.work.v1.Peers
-	(*Allocation)(nil),     // 42: dc.work.v1.Allocation
-	(*Endpoint)(nil),       // 43: dc.work.v1.Endpoint
-	(*Load)(nil),           // 44: dc.work.v1.Load
-	(*Attempt)(nil),        // 45: dc.work.v1.Attempt
-	(*Look)(nil),           // 46: dc.work.v1.Look
-	(*Sight)(nil),          // 47: dc.work.v1.Sight
-	(*Usage)(nil),          // 48: dc.work.v1.Usage
-	(*Exec)(nil),           // 49: dc.work.v1.Exec
-	(*ExecOutput)(nil),     // 50: dc.work.v1.ExecOutput
-	(*Delegation)(nil),     // 51: dc.work.v1.Delegation
-	(*Placed)(nil),         // 52: dc.work.v1.Placed
-	(*Breakpoints)(nil),    // 53: dc.work.v1.Breakpoints
-	(*Breakpoint)(nil),     // 54: dc.work.v1.Breakpoint
-	(*LocalVolume)(nil),    // 55: dc.work.v1.LocalVolume
-	nil,                    // 56: dc.work.v1.Job.PlacedEntry
-	(*Version_Near)(nil),   // 57: dc.work.v1.Version.Near
-	nil,                    // 58: dc.work.v1.Node.LabelsEntry
-	nil,                    // 59: dc.work.v1.Peers.HostsEntry
-	(*Sight_File)(nil),     // 60: dc.work.v1.Sight.File
-	nil,                    // 61: dc.work.v1.Placed.MountsEntry
+	(*Consumed)(nil),       // 24: dc.work.v1.Consumed
+	(*Sealed)(nil),         // 25: dc.work.v1.Sealed
+	(*Span)(nil),           // 26: dc.work.v1.Span
+	(*Tasks)(nil),          // 27: dc.work.v1.Tasks
+	(*Node)(nil),           // 28: dc.work.v1.Node
+	(*Event)(nil),          // 29: dc.work.v1.Event
+	(*Events)(nil),         // 30: dc.work.v1.Events
+	(*Quota)(nil),          // 31: dc.work.v1.Quota
+	(*Settings)(nil),       // 32: dc.work.v1.Settings
+	(*Control)(nil),        // 33: dc.work.v1.Control
+	(*Plan)(nil),           // 34: dc.work.v1.Plan
+	(*Placement)(nil),      // 35: dc.work.v1.Placement
+	(*Eviction)(nil),       // 36: dc.work.v1.Eviction
+	(*Decision)(nil),       // 37: dc.work.v1.Decision
+	(*Outcome)(nil),        // 38: dc.work.v1.Outcome
+	(*Heartbeat)(nil),      // 39: dc.work.v1.Heartbeat
+	(*Orders)(nil),         // 40: dc.work.v1.Orders
+	(*Assignment)(nil),     // 41: dc.work.v1.Assignment
+	(*Peers)(nil),          // 42: dc.work.v1.Peers
+	(*Allocation)(nil),     // 43: dc.work.v1.Allocation
+	(*Endpoint)(nil),       // 44: dc.work.v1.Endpoint
+	(*Load)(nil),           // 45: dc.work.v1.Load
+	(*Attempt)(nil),        // 46: dc.work.v1.Attempt
+	(*Look)(nil),           // 47: dc.work.v1.Look
+	(*Sight)(nil),          // 48: dc.work.v1.Sight
+	(*Usage)(nil),          // 49: dc.work.v1.Usage
+	(*Exec)(nil),           // 50: dc.work.v1.Exec
+	(*ExecOutput)(nil),     // 51: dc.work.v1.ExecOutput
+	(*Delegation)(nil),     // 52: dc.work.v1.Delegation
+	(*Placed)(nil),         // 53: dc.work.v1.Placed
+	(*Breakpoints)(nil),    // 54: dc.work.v1.Breakpoints
+	(*Breakpoint)(nil),     // 55: dc.work.v1.Breakpoint
+	(*LocalVolume)(nil),    // 56: dc.work.v1.LocalVolume
+	nil,                    // 57: dc.work.v1.Job.PlacedEntry
+	(*Version_Near)(nil),   // 58: dc.work.v1.Version.Near
+	nil,                    // 59: dc.work.v1.Node.LabelsEntry
+	nil,                    // 60: dc.work.v1.Peers.HostsEntry
+	(*Sight_File)(nil),     // 61: dc.work.v1.Sight.File
+	nil,                    // 62: dc.work.v1.Placed.MountsEntry
 }
 var file_work_proto_depIdxs = []int32{
 	0,  // 0: dc.work.v1.Job.kind:type_name -> dc.work.v1.Job.Kind
 	1,  // 1: dc.work.v1.Job.phase:type_name -> dc.work.v1.Job.Phase
 	15, // 2: dc.work.v1.Job.owner:type_name -> dc.work.v1.Owner
 	2,  // 3: dc.work.v1.Job.update:type_name -> dc.work.v1.Job.Update
-	56, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
+	57, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
 	14, // 5: dc.work.v1.Job.freeze:type_name -> dc.work.v1.Freeze
-	53, // 6: dc.work.v1.Job.breakpoints:type_name -> dc.work.v1.Breakpoints
+	54, // 6: dc.work.v1.Job.breakpoints:type_name -> dc.work.v1.Breakpoints
 	16, // 7: dc.work.v1.Job.signals:type_name -> dc.work.v1.Signal
 	17, // 8: dc.work.v1.Job.awaits:type_name -> dc.work.v1.Dependency
 	21, // 9: dc.work.v1.Job.stages:type_name -> dc.work.v1.Stages
@@ -5647,55 +5741,57 @@ var file_work_proto_depIdxs = []int32{
 	4,  // 15: dc.work.v1.Shape.restart:type_name -> dc.work.v1.Shape.Restart
 	19, // 16: dc.work.v1.Shape.sbatch:type_name -> dc.work.v1.Sbatch
 	18, // 17: dc.work.v1.Pull.shape:type_name -> dc.work.v1.Shape
-	57, // 18: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
-	51, // 19: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
+	58, // 18: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
+	52, // 19: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
 	20, // 20: dc.work.v1.Version.pull:type_name -> dc.work.v1.Pull
 	5,  // 21: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
 	6,  // 22: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
-	24, // 23: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
-	25, // 24: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
-	25, // 25: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
-	23, // 26: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
-	58, // 27: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
-	28, // 28: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
-	30, // 29: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
-	7,  // 30: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
-	14, // 31: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
-	53, // 32: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
-	34, // 33: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
-	35, // 34: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
-	36, // 35: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
-	6,  // 36: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
-	8,  // 37: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
-	9,  // 38: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
-	24, // 39: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
-	57, // 40: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
-	40, // 41: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
-	55, // 42: dc.work.v1.Orders.removed:type_name -> dc.work.v1.LocalVolume
-	15, // 43: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
-	16, // 44: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
-	42, // 45: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
-	51, // 46: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
-	53, // 47: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
-	41, // 48: dc.work.v1.Assignment.peers:type_name -> dc.work.v1.Peers
-	59, // 49: dc.work.v1.Peers.hosts:type_name -> dc.work.v1.Peers.HostsEntry
-	27, // 50: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
-	45, // 51: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
-	10, // 52: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
-	25, // 53: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
-	60, // 54: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
-	48, // 55: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
-	45, // 56: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
-	15, // 57: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
-	51, // 58: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
-	61, // 59: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
-	54, // 60: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
-	11, // 61: dc.work.v1.LocalVolume.state:type_name -> dc.work.v1.LocalVolume.State
-	62, // [62:62] is the sub-list for method output_type
-	62, // [62:62] is the sub-list for method input_type
-	62, // [62:62] is the sub-list for extension type_name
-	62, // [62:62] is the sub-list for extension extendee
-	0,  // [0:62] is the sub-list for field type_name
+	25, // 23: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
+	24, // 24: dc.work.v1.Task.consumed:type_name -> dc.work.v1.Consumed
+	26, // 25: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
+	26, // 26: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
+	23, // 27: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
+	59, // 28: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
+	29, // 29: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
+	31, // 30: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
+	7,  // 31: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
+	14, // 32: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
+	54, // 33: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
+	35, // 34: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
+	36, // 35: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
+	37, // 36: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
+	6,  // 37: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
+	8,  // 38: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
+	9,  // 39: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
+	25, // 40: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
+	58, // 41: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
+	24, // 42: dc.work.v1.Outcome.consumed:type_name -> dc.work.v1.Consumed
+	41, // 43: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
+	56, // 44: dc.work.v1.Orders.removed:type_name -> dc.work.v1.LocalVolume
+	15, // 45: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
+	16, // 46: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
+	43, // 47: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
+	52, // 48: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
+	54, // 49: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
+	42, // 50: dc.work.v1.Assignment.peers:type_name -> dc.work.v1.Peers
+	60, // 51: dc.work.v1.Peers.hosts:type_name -> dc.work.v1.Peers.HostsEntry
+	28, // 52: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
+	46, // 53: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
+	10, // 54: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
+	26, // 55: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
+	61, // 56: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
+	49, // 57: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
+	46, // 58: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
+	15, // 59: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
+	52, // 60: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
+	62, // 61: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
+	55, // 62: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
+	11, // 63: dc.work.v1.LocalVolume.state:type_name -> dc.work.v1.LocalVolume.State
+	64, // [64:64] is the sub-list for method output_type
+	64, // [64:64] is the sub-list for method input_type
+	64, // [64:64] is the sub-list for extension type_name
+	64, // [64:64] is the sub-list for extension extendee
+	0,  // [0:64] is the sub-list for field type_name
 }
 
 func init() { file_work_proto_init() }
@@ -5704,15 +5800,15 @@ func file_work_proto_init() {
 		return
 	}
 	file_work_proto_msgTypes[4].OneofWrappers = []any{}
-	file_work_proto_msgTypes[20].OneofWrappers = []any{}
-	file_work_proto_msgTypes[38].OneofWrappers = []any{}
+	file_work_proto_msgTypes[21].OneofWrappers = []any{}
+	file_work_proto_msgTypes[39].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_work_proto_rawDesc), len(file_work_proto_rawDesc)),
 			NumEnums:      12,
-			NumMessages:   50,
+			NumMessages:   51,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -119,7 +119,7 @@ func (j *openJob) leave(t *work.Task, o *work.Outcome) {
 		t.Reason = o.Reason
 	}
 	t.State, t.EndedMs, t.Exit, t.Sealed = work.Task_PENDING, j.s.Clock(), o.Exit, o.Sealed
-	t.Pid, t.ReadyMs, t.Ports, t.TimedOut = 0, 0, nil, o.TimedOut
+	t.Pid, t.ReadyMs, t.Ports, t.TimedOut, t.Consumed = 0, 0, nil, o.TimedOut, o.Consumed
 	switch {
 	case o.What == work.Outcome_LOST:
 		j.tellOf(t, "lost", t.Reason)
