@@ -19,4 +19,7 @@ const (
 	MinKafkaSessionTimeout   = 6 * time.Second
 	MaxKafkaSessionTimeout   = 30 * time.Minute
 	MaxKafkaRebalanceTimeout = time.Hour // a longer one is shortened
+
+	// KafkaGroupRetention is how long the offsets of a group without members and commits are kept at least.
+	KafkaGroupRetention = 7 * 24 * time.Hour
 )

@@ -50,6 +50,8 @@ type TopicCommand struct {
 	//	*TopicCommand_Safeguards
 	//	*TopicCommand_Commit
 	//	*TopicCommand_Coordinate
+	//	*TopicCommand_SaveMembers
+	//	*TopicCommand_ExpireGroup
 	Op              isTopicCommand_Op `protobuf_oneof:"op"`
 	Quotas          []*TopicQuota     `protobuf:"bytes,71,rep,name=quotas,proto3" json:"quotas,omitempty"`                                           // of a publish; set by the leader
 	Sequence        *TopicSequence    `protobuf:"bytes,40,opt,name=sequence,proto3" json:"sequence,omitempty"`                                       // of a publish; format 0.13
@@ -278,6 +280,24 @@ func (x *TopicCommand) GetCoordinate() bool {
 	return false
 }
 
+func (x *TopicCommand) GetSaveMembers() *TopicSaveMembers {
+	if x != nil {
+		if x, ok := x.Op.(*TopicCommand_SaveMembers); ok {
+			return x.SaveMembers
+		}
+	}
+	return nil
+}
+
+func (x *TopicCommand) GetExpireGroup() string {
+	if x != nil {
+		if x, ok := x.Op.(*TopicCommand_ExpireGroup); ok {
+			return x.ExpireGroup
+		}
+	}
+	return ""
+}
+
 func (x *TopicCommand) GetQuotas() []*TopicQuota {
 	if x != nil {
 		return x.Quotas
@@ -375,6 +395,14 @@ type TopicCommand_Coordinate struct {
 	Coordinate bool `protobuf:"varint,51,opt,name=coordinate,proto3,oneof"` // gives a new coordinator of Kafka's consumer groups its epoch
 }
 
+type TopicCommand_SaveMembers struct {
+	SaveMembers *TopicSaveMembers `protobuf:"bytes,52,opt,name=save_members,json=saveMembers,proto3,oneof"` // format 0.14, like the next
+}
+
+type TopicCommand_ExpireGroup struct {
+	ExpireGroup string `protobuf:"bytes,53,opt,name=expire_group,json=expireGroup,proto3,oneof"` // drop_group, if the group's expires_ms has passed
+}
+
 func (*TopicCommand_Publish) isTopicCommand_Op() {}
 
 func (*TopicCommand_Set) isTopicCommand_Op() {}
@@ -410,6 +438,10 @@ func (*TopicCommand_Safeguards) isTopicCommand_Op() {}
 func (*TopicCommand_Commit) isTopicCommand_Op() {}
 
 func (*TopicCommand_Coordinate) isTopicCommand_Op() {}
+
+func (*TopicCommand_SaveMembers) isTopicCommand_Op() {}
+
+func (*TopicCommand_ExpireGroup) isTopicCommand_Op() {}
 
 // TopicSequence places a publish to one partition in the stream of a Kafka producer.
 type TopicSequence struct {
@@ -856,8 +888,13 @@ type TopicSettings struct {
 	TemporaryMs      uint64                 `protobuf:"varint,10,opt,name=temporary_ms,json=temporaryMs,proto3" json:"temporary_ms,omitempty"`                // dropped so long after the settings last changed; 0: never
 	HoldUnterminated bool                   `protobuf:"varint,11,opt,name=hold_unterminated,json=holdUnterminated,proto3" json:"hold_unterminated,omitempty"` // a line without a newline waits for its end or the close; needs the format of 0.12
 	Safeguards       *Safeguards            `protobuf:"bytes,70,opt,name=safeguards,proto3" json:"safeguards,omitempty"`                                      // a client's TopicSet leaves them as they are
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// What only Kafka's clients set; format 0.14.
+	TombstoneMs     uint64 `protobuf:"varint,50,opt,name=tombstone_ms,json=tombstoneMs,proto3" json:"tombstone_ms,omitempty"`               // how long compaction keeps a deletion, if longer than dc.TopicTombstoneAge
+	CompactWithinMs uint64 `protobuf:"varint,51,opt,name=compact_within_ms,json=compactWithinMs,proto3" json:"compact_within_ms,omitempty"` // the longest that a large partition waits for compaction, if less than a day
+	MaxBatchBytes   uint64 `protobuf:"varint,52,opt,name=max_batch_bytes,json=maxBatchBytes,proto3" json:"max_batch_bytes,omitempty"`       // of a producer's batch as it is sent; 0: only the general limits
+	KafkaConfigs    string `protobuf:"bytes,53,opt,name=kafka_configs,json=kafkaConfigs,proto3" json:"kafka_configs,omitempty"`             // as the client has stated them, in lines of NAME=VALUE
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *TopicSettings) Reset() {
@@ -972,6 +1009,34 @@ func (x *TopicSettings) GetSafeguards() *Safeguards {
 		return x.Safeguards
 	}
 	return nil
+}
+
+func (x *TopicSettings) GetTombstoneMs() uint64 {
+	if x != nil {
+		return x.TombstoneMs
+	}
+	return 0
+}
+
+func (x *TopicSettings) GetCompactWithinMs() uint64 {
+	if x != nil {
+		return x.CompactWithinMs
+	}
+	return 0
+}
+
+func (x *TopicSettings) GetMaxBatchBytes() uint64 {
+	if x != nil {
+		return x.MaxBatchBytes
+	}
+	return 0
+}
+
+func (x *TopicSettings) GetKafkaConfigs() string {
+	if x != nil {
+		return x.KafkaConfigs
+	}
+	return ""
 }
 
 // TopicState is the record of a topic.
@@ -1212,9 +1277,12 @@ type TopicGroupSettings struct {
 	DeadLetterFraming *uint32                `protobuf:"varint,7,opt,name=dead_letter_framing,json=deadLetterFraming,proto3,oneof" json:"dead_letter_framing,omitempty"`
 	TopicName         *string                `protobuf:"bytes,8,opt,name=topic_name,json=topicName,proto3,oneof" json:"topic_name,omitempty"` // of its own topic, for dead letters to tell
 	// The owner and permission bits. One that is absent is the topic's. They need the format of 0.12.
-	Uid           *uint32 `protobuf:"varint,9,opt,name=uid,proto3,oneof" json:"uid,omitempty"`
-	Gid           *uint32 `protobuf:"varint,10,opt,name=gid,proto3,oneof" json:"gid,omitempty"`
-	Mode          *uint32 `protobuf:"varint,11,opt,name=mode,proto3,oneof" json:"mode,omitempty"`
+	Uid  *uint32 `protobuf:"varint,9,opt,name=uid,proto3,oneof" json:"uid,omitempty"`
+	Gid  *uint32 `protobuf:"varint,10,opt,name=gid,proto3,oneof" json:"gid,omitempty"`
+	Mode *uint32 `protobuf:"varint,11,opt,name=mode,proto3,oneof" json:"mode,omitempty"`
+	// From when the group may be removed if it has no members. Only groups that Kafka's clients have made have it, from
+	// format 0.14 on. It is topic.NothingCommitted at first.
+	ExpiresMs     *uint64 `protobuf:"varint,50,opt,name=expires_ms,json=expiresMs,proto3,oneof" json:"expires_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1326,6 +1394,13 @@ func (x *TopicGroupSettings) GetMode() uint32 {
 	return 0
 }
 
+func (x *TopicGroupSettings) GetExpiresMs() uint64 {
+	if x != nil && x.ExpiresMs != nil {
+		return *x.ExpiresMs
+	}
+	return 0
+}
+
 // TopicSeek moves cursors of a consumer group to their `next`; what was in flight there is forgotten.
 type TopicSeek struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1386,7 +1461,9 @@ type TopicGroup struct {
 	Settings      *TopicGroupSettings    `protobuf:"bytes,2,opt,name=settings,proto3" json:"settings,omitempty"`
 	Progress      *TopicProgress         `protobuf:"bytes,3,opt,name=progress,proto3" json:"progress,omitempty"`
 	CreatedMs     uint64                 `protobuf:"varint,4,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
-	Fence         *TopicStamp            `protobuf:"bytes,50,opt,name=fence,proto3" json:"fence,omitempty"` // present once Kafka's clients use the group; earlier commits are refused
+	Fence         *TopicStamp            `protobuf:"bytes,50,opt,name=fence,proto3" json:"fence,omitempty"`             // present once Kafka's clients use the group; earlier commits are refused
+	Membership    uint64                 `protobuf:"fixed64,51,opt,name=membership,proto3" json:"membership,omitempty"` // of the latest generation; format 0.14, like the next
+	Starts        []*TopicOffset         `protobuf:"bytes,52,rep,name=starts,proto3" json:"starts,omitempty"`           // the ends of partitions that were empty when a generation of that membership began
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1456,6 +1533,323 @@ func (x *TopicGroup) GetFence() *TopicStamp {
 	return nil
 }
 
+func (x *TopicGroup) GetMembership() uint64 {
+	if x != nil {
+		return x.Membership
+	}
+	return 0
+}
+
+func (x *TopicGroup) GetStarts() []*TopicOffset {
+	if x != nil {
+		return x.Starts
+	}
+	return nil
+}
+
+// TopicSaveMembers changes the stored members of Kafka's consumer groups, unless there is a later coordinator.
+type TopicSaveMembers struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Epoch         uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Put           []*KafkaMember         `protobuf:"bytes,2,rep,name=put,proto3" json:"put,omitempty"`
+	Remove        [][]byte               `protobuf:"bytes,3,rep,name=remove,proto3" json:"remove,omitempty"` // ids
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicSaveMembers) Reset() {
+	*x = TopicSaveMembers{}
+	mi := &file_topic_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicSaveMembers) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicSaveMembers) ProtoMessage() {}
+
+func (x *TopicSaveMembers) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicSaveMembers.ProtoReflect.Descriptor instead.
+func (*TopicSaveMembers) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *TopicSaveMembers) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *TopicSaveMembers) GetPut() []*KafkaMember {
+	if x != nil {
+		return x.Put
+	}
+	return nil
+}
+
+func (x *TopicSaveMembers) GetRemove() [][]byte {
+	if x != nil {
+		return x.Remove
+	}
+	return nil
+}
+
+// A KafkaMember is a member as it was when its group last became stable. Clients' strings need not be UTF-8.
+type KafkaMember struct {
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Id           []byte                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Instance     []byte                 `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
+	Uid          uint32                 `protobuf:"varint,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	ClientId     []byte                 `protobuf:"bytes,4,opt,name=client_id,json=clientId,proto3" json:"client_id,omitempty"`
+	Host         string                 `protobuf:"bytes,5,opt,name=host,proto3" json:"host,omitempty"`
+	SessionMs    int64                  `protobuf:"varint,6,opt,name=session_ms,json=sessionMs,proto3" json:"session_ms,omitempty"`
+	RebalanceMs  int64                  `protobuf:"varint,7,opt,name=rebalance_ms,json=rebalanceMs,proto3" json:"rebalance_ms,omitempty"`
+	ProtocolType []byte                 `protobuf:"bytes,8,opt,name=protocol_type,json=protocolType,proto3" json:"protocol_type,omitempty"`
+	Protocols    []*KafkaProtocol       `protobuf:"bytes,9,rep,name=protocols,proto3" json:"protocols,omitempty"`
+	Topics       [][]byte               `protobuf:"bytes,10,rep,name=topics,proto3" json:"topics,omitempty"`
+	Granted      []string               `protobuf:"bytes,11,rep,name=granted,proto3" json:"granted,omitempty"`
+	Assignment   []byte                 `protobuf:"bytes,12,opt,name=assignment,proto3" json:"assignment,omitempty"`
+	Rank         uint32                 `protobuf:"varint,13,opt,name=rank,proto3" json:"rank,omitempty"` // the leader has 0
+	// Its group.
+	Group         string `protobuf:"bytes,14,opt,name=group,proto3" json:"group,omitempty"`
+	Membership    uint64 `protobuf:"fixed64,15,opt,name=membership,proto3" json:"membership,omitempty"` // identifies a group from its first member's join until it has no members
+	Generation    int32  `protobuf:"varint,16,opt,name=generation,proto3" json:"generation,omitempty"`
+	Protocol      []byte `protobuf:"bytes,17,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	Members       uint32 `protobuf:"varint,18,opt,name=members,proto3" json:"members,omitempty"`
+	Founder       uint32 `protobuf:"varint,19,opt,name=founder,proto3" json:"founder,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KafkaMember) Reset() {
+	*x = KafkaMember{}
+	mi := &file_topic_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KafkaMember) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KafkaMember) ProtoMessage() {}
+
+func (x *KafkaMember) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KafkaMember.ProtoReflect.Descriptor instead.
+func (*KafkaMember) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *KafkaMember) GetId() []byte {
+	if x != nil {
+		return x.Id
+	}
+	return nil
+}
+
+func (x *KafkaMember) GetInstance() []byte {
+	if x != nil {
+		return x.Instance
+	}
+	return nil
+}
+
+func (x *KafkaMember) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+func (x *KafkaMember) GetClientId() []byte {
+	if x != nil {
+		return x.ClientId
+	}
+	return nil
+}
+
+func (x *KafkaMember) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *KafkaMember) GetSessionMs() int64 {
+	if x != nil {
+		return x.SessionMs
+	}
+	return 0
+}
+
+func (x *KafkaMember) GetRebalanceMs() int64 {
+	if x != nil {
+		return x.RebalanceMs
+	}
+	return 0
+}
+
+func (x *KafkaMember) GetProtocolType() []byte {
+	if x != nil {
+		return x.ProtocolType
+	}
+	return nil
+}
+
+func (x *KafkaMember) GetProtocols() []*KafkaProtocol {
+	if x != nil {
+		return x.Protocols
+	}
+	return nil
+}
+
+func (x *KafkaMember) GetTopics() [][]byte {
+	if x != nil {
+		return x.Topics
+	}
+	return nil
+}
+
+func (x *KafkaMember) GetGranted() []string {
+	if x != nil {
+		return x.Granted
+	}
+	return nil
+}
+
+func (x *KafkaMember) GetAssignment() []byte {
+	if x != nil {
+		return x.Assignment
+	}
+	return nil
+}
+
+func (x *KafkaMember) GetRank() uint32 {
+	if x != nil {
+		return x.Rank
+	}
+	return 0
+}
+
+func (x *KafkaMember) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *KafkaMember) GetMembership() uint64 {
+	if x != nil {
+		return x.Membership
+	}
+	return 0
+}
+
+func (x *KafkaMember) GetGeneration() int32 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *KafkaMember) GetProtocol() []byte {
+	if x != nil {
+		return x.Protocol
+	}
+	return nil
+}
+
+func (x *KafkaMember) GetMembers() uint32 {
+	if x != nil {
+		return x.Members
+	}
+	return 0
+}
+
+func (x *KafkaMember) GetFounder() uint32 {
+	if x != nil {
+		return x.Founder
+	}
+	return 0
+}
+
+type KafkaProtocol struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Metadata      []byte                 `protobuf:"bytes,2,opt,name=metadata,proto3" json:"metadata,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KafkaProtocol) Reset() {
+	*x = KafkaProtocol{}
+	mi := &file_topic_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KafkaProtocol) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KafkaProtocol) ProtoMessage() {}
+
+func (x *KafkaProtocol) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KafkaProtocol.ProtoReflect.Descriptor instead.
+func (*KafkaProtocol) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *KafkaProtocol) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *KafkaProtocol) GetMetadata() []byte {
+	if x != nil {
+		return x.Metadata
+	}
+	return nil
+}
+
 // A TopicStamp orders what the coordinators of Kafka's consumer groups have decided.
 type TopicStamp struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1467,7 +1861,7 @@ type TopicStamp struct {
 
 func (x *TopicStamp) Reset() {
 	*x = TopicStamp{}
-	mi := &file_topic_proto_msgTypes[15]
+	mi := &file_topic_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1479,7 +1873,7 @@ func (x *TopicStamp) String() string {
 func (*TopicStamp) ProtoMessage() {}
 
 func (x *TopicStamp) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[15]
+	mi := &file_topic_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1492,7 +1886,7 @@ func (x *TopicStamp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicStamp.ProtoReflect.Descriptor instead.
 func (*TopicStamp) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{15}
+	return file_topic_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *TopicStamp) GetEpoch() uint64 {
@@ -1517,14 +1911,15 @@ type TopicCommit struct {
 	SettingsVersion uint64                 `protobuf:"varint,2,opt,name=settings_version,json=settingsVersion,proto3" json:"settings_version,omitempty"`
 	Stamp           *TopicStamp            `protobuf:"bytes,3,opt,name=stamp,proto3" json:"stamp,omitempty"`
 	Offsets         []*TopicOffset         `protobuf:"bytes,4,rep,name=offsets,proto3" json:"offsets,omitempty"`
-	Claim           bool                   `protobuf:"varint,5,opt,name=claim,proto3" json:"claim,omitempty"` // without it, a group that Kafka's clients have not used counts as missing
+	Claim           bool                   `protobuf:"varint,5,opt,name=claim,proto3" json:"claim,omitempty"`            // without it, a group that Kafka's clients have not used counts as missing
+	Membership      uint64                 `protobuf:"fixed64,6,opt,name=membership,proto3" json:"membership,omitempty"` // of a generation, as in KafkaMember; format 0.14
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
 
 func (x *TopicCommit) Reset() {
 	*x = TopicCommit{}
-	mi := &file_topic_proto_msgTypes[16]
+	mi := &file_topic_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1536,7 +1931,7 @@ func (x *TopicCommit) String() string {
 func (*TopicCommit) ProtoMessage() {}
 
 func (x *TopicCommit) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[16]
+	mi := &file_topic_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1549,7 +1944,7 @@ func (x *TopicCommit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicCommit.ProtoReflect.Descriptor instead.
 func (*TopicCommit) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{16}
+	return file_topic_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *TopicCommit) GetName() string {
@@ -1587,6 +1982,13 @@ func (x *TopicCommit) GetClaim() bool {
 	return false
 }
 
+func (x *TopicCommit) GetMembership() uint64 {
+	if x != nil {
+		return x.Membership
+	}
+	return 0
+}
+
 // TopicOffset is a committed offset.
 type TopicOffset struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1600,7 +2002,7 @@ type TopicOffset struct {
 
 func (x *TopicOffset) Reset() {
 	*x = TopicOffset{}
-	mi := &file_topic_proto_msgTypes[17]
+	mi := &file_topic_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1612,7 +2014,7 @@ func (x *TopicOffset) String() string {
 func (*TopicOffset) ProtoMessage() {}
 
 func (x *TopicOffset) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[17]
+	mi := &file_topic_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1625,7 +2027,7 @@ func (x *TopicOffset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicOffset.ProtoReflect.Descriptor instead.
 func (*TopicOffset) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{17}
+	return file_topic_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TopicOffset) GetPartition() uint32 {
@@ -1672,7 +2074,7 @@ type TopicProgress struct {
 
 func (x *TopicProgress) Reset() {
 	*x = TopicProgress{}
-	mi := &file_topic_proto_msgTypes[18]
+	mi := &file_topic_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1684,7 +2086,7 @@ func (x *TopicProgress) String() string {
 func (*TopicProgress) ProtoMessage() {}
 
 func (x *TopicProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[18]
+	mi := &file_topic_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1697,7 +2099,7 @@ func (x *TopicProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicProgress.ProtoReflect.Descriptor instead.
 func (*TopicProgress) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{18}
+	return file_topic_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TopicProgress) GetRound() uint64 {
@@ -1770,7 +2172,7 @@ type TopicCursor struct {
 
 func (x *TopicCursor) Reset() {
 	*x = TopicCursor{}
-	mi := &file_topic_proto_msgTypes[19]
+	mi := &file_topic_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1782,7 +2184,7 @@ func (x *TopicCursor) String() string {
 func (*TopicCursor) ProtoMessage() {}
 
 func (x *TopicCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[19]
+	mi := &file_topic_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1795,7 +2197,7 @@ func (x *TopicCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicCursor.ProtoReflect.Descriptor instead.
 func (*TopicCursor) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{19}
+	return file_topic_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TopicCursor) GetPartition() uint32 {
@@ -1852,7 +2254,7 @@ type TopicBacklog struct {
 
 func (x *TopicBacklog) Reset() {
 	*x = TopicBacklog{}
-	mi := &file_topic_proto_msgTypes[20]
+	mi := &file_topic_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1864,7 +2266,7 @@ func (x *TopicBacklog) String() string {
 func (*TopicBacklog) ProtoMessage() {}
 
 func (x *TopicBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[20]
+	mi := &file_topic_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1877,7 +2279,7 @@ func (x *TopicBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicBacklog.ProtoReflect.Descriptor instead.
 func (*TopicBacklog) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{20}
+	return file_topic_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *TopicBacklog) GetKey() uint64 {
@@ -1915,7 +2317,7 @@ type TopicDeal struct {
 
 func (x *TopicDeal) Reset() {
 	*x = TopicDeal{}
-	mi := &file_topic_proto_msgTypes[21]
+	mi := &file_topic_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1927,7 +2329,7 @@ func (x *TopicDeal) String() string {
 func (*TopicDeal) ProtoMessage() {}
 
 func (x *TopicDeal) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[21]
+	mi := &file_topic_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1940,7 +2342,7 @@ func (x *TopicDeal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDeal.ProtoReflect.Descriptor instead.
 func (*TopicDeal) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{21}
+	return file_topic_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TopicDeal) GetName() string {
@@ -1985,13 +2387,15 @@ type TopicTrim struct {
 	Log             uint64                 `protobuf:"varint,2,opt,name=log,proto3" json:"log,omitempty"`
 	Mark            []byte                 `protobuf:"bytes,3,opt,name=mark,proto3" json:"mark,omitempty"`
 	SettingsVersion uint64                 `protobuf:"varint,4,opt,name=settings_version,json=settingsVersion,proto3" json:"settings_version,omitempty"` // that asked for it
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Format 0.14: the partition begins at this offset, which may be within a batch. A client gives no log and no mark.
+	First         uint64 `protobuf:"varint,5,opt,name=first,proto3" json:"first,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TopicTrim) Reset() {
 	*x = TopicTrim{}
-	mi := &file_topic_proto_msgTypes[22]
+	mi := &file_topic_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2003,7 +2407,7 @@ func (x *TopicTrim) String() string {
 func (*TopicTrim) ProtoMessage() {}
 
 func (x *TopicTrim) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[22]
+	mi := &file_topic_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2016,7 +2420,7 @@ func (x *TopicTrim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicTrim.ProtoReflect.Descriptor instead.
 func (*TopicTrim) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{22}
+	return file_topic_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *TopicTrim) GetPartition() uint32 {
@@ -2047,6 +2451,13 @@ func (x *TopicTrim) GetSettingsVersion() uint64 {
 	return 0
 }
 
+func (x *TopicTrim) GetFirst() uint64 {
+	if x != nil {
+		return x.First
+	}
+	return 0
+}
+
 // TopicCompact begins a draft in the place of any other (draft 0), adds to it, or puts it in the place of all that is before a mark.
 type TopicCompact struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
@@ -2062,7 +2473,7 @@ type TopicCompact struct {
 
 func (x *TopicCompact) Reset() {
 	*x = TopicCompact{}
-	mi := &file_topic_proto_msgTypes[23]
+	mi := &file_topic_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2074,7 +2485,7 @@ func (x *TopicCompact) String() string {
 func (*TopicCompact) ProtoMessage() {}
 
 func (x *TopicCompact) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[23]
+	mi := &file_topic_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2087,7 +2498,7 @@ func (x *TopicCompact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicCompact.ProtoReflect.Descriptor instead.
 func (*TopicCompact) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{23}
+	return file_topic_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *TopicCompact) GetPartition() uint32 {
@@ -2144,7 +2555,7 @@ type TopicRecord struct {
 
 func (x *TopicRecord) Reset() {
 	*x = TopicRecord{}
-	mi := &file_topic_proto_msgTypes[24]
+	mi := &file_topic_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2156,7 +2567,7 @@ func (x *TopicRecord) String() string {
 func (*TopicRecord) ProtoMessage() {}
 
 func (x *TopicRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[24]
+	mi := &file_topic_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2169,7 +2580,7 @@ func (x *TopicRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicRecord.ProtoReflect.Descriptor instead.
 func (*TopicRecord) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{24}
+	return file_topic_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *TopicRecord) GetOffset() uint64 {
@@ -2204,7 +2615,7 @@ type TopicDeliver struct {
 
 func (x *TopicDeliver) Reset() {
 	*x = TopicDeliver{}
-	mi := &file_topic_proto_msgTypes[25]
+	mi := &file_topic_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2216,7 +2627,7 @@ func (x *TopicDeliver) String() string {
 func (*TopicDeliver) ProtoMessage() {}
 
 func (x *TopicDeliver) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[25]
+	mi := &file_topic_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2229,7 +2640,7 @@ func (x *TopicDeliver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDeliver.ProtoReflect.Descriptor instead.
 func (*TopicDeliver) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{25}
+	return file_topic_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *TopicDeliver) GetFirst() *TopicTicket {
@@ -2261,7 +2672,7 @@ type TopicGarbage struct {
 
 func (x *TopicGarbage) Reset() {
 	*x = TopicGarbage{}
-	mi := &file_topic_proto_msgTypes[26]
+	mi := &file_topic_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2273,7 +2684,7 @@ func (x *TopicGarbage) String() string {
 func (*TopicGarbage) ProtoMessage() {}
 
 func (x *TopicGarbage) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[26]
+	mi := &file_topic_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2286,7 +2697,7 @@ func (x *TopicGarbage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGarbage.ProtoReflect.Descriptor instead.
 func (*TopicGarbage) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{26}
+	return file_topic_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *TopicGarbage) GetStart() []byte {
@@ -2335,7 +2746,7 @@ var File_topic_proto protoreflect.FileDescriptor
 
 const file_topic_proto_rawDesc = "" +
 	"\n" +
-	"\vtopic.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\xc4\b\n" +
+	"\vtopic.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\xaf\t\n" +
 	"\fTopicCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x14\n" +
 	"\x05group\x18\r \x01(\x04R\x05group\x12\x14\n" +
@@ -2362,7 +2773,9 @@ const file_topic_proto_rawDesc = "" +
 	"\x06commit\x182 \x01(\v2\x1a.dc.command.v1.TopicCommitH\x00R\x06commit\x12 \n" +
 	"\n" +
 	"coordinate\x183 \x01(\bH\x00R\n" +
-	"coordinate\x121\n" +
+	"coordinate\x12D\n" +
+	"\fsave_members\x184 \x01(\v2\x1f.dc.command.v1.TopicSaveMembersH\x00R\vsaveMembers\x12#\n" +
+	"\fexpire_group\x185 \x01(\tH\x00R\vexpireGroup\x121\n" +
 	"\x06quotas\x18G \x03(\v2\x19.dc.command.v1.TopicQuotaR\x06quotas\x128\n" +
 	"\bsequence\x18( \x01(\v2\x1c.dc.command.v1.TopicSequenceR\bsequence\x12)\n" +
 	"\x10index_timestamps\x18) \x01(\bR\x0findexTimestampsB\x04\n" +
@@ -2401,7 +2814,7 @@ const file_topic_proto_rawDesc = "" +
 	"\x05epoch\x18\t \x01(\x04R\x05epoch\x12\x1a\n" +
 	"\bsequence\x18\n" +
 	" \x01(\x04R\bsequence\x12#\n" +
-	"\rcounted_bytes\x18F \x01(\x04R\fcountedBytes\"\xa5\x03\n" +
+	"\rcounted_bytes\x18F \x01(\x04R\fcountedBytes\"\xc1\x04\n" +
 	"\rTopicSettings\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\x04R\x06groups\x12!\n" +
@@ -2418,7 +2831,11 @@ const file_topic_proto_rawDesc = "" +
 	"\x11hold_unterminated\x18\v \x01(\bR\x10holdUnterminated\x129\n" +
 	"\n" +
 	"safeguards\x18F \x01(\v2\x19.dc.command.v1.SafeguardsR\n" +
-	"safeguards\"\xb3\x01\n" +
+	"safeguards\x12!\n" +
+	"\ftombstone_ms\x182 \x01(\x04R\vtombstoneMs\x12*\n" +
+	"\x11compact_within_ms\x183 \x01(\x04R\x0fcompactWithinMs\x12&\n" +
+	"\x0fmax_batch_bytes\x184 \x01(\x04R\rmaxBatchBytes\x12#\n" +
+	"\rkafka_configs\x185 \x01(\tR\fkafkaConfigs\"\xb3\x01\n" +
 	"\n" +
 	"TopicState\x128\n" +
 	"\bsettings\x18\x01 \x01(\v2\x1c.dc.command.v1.TopicSettingsR\bsettings\x12\x1d\n" +
@@ -2434,7 +2851,7 @@ const file_topic_proto_rawDesc = "" +
 	"\rTopicPutGroup\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06create\x18\x02 \x01(\bR\x06create\x12=\n" +
-	"\bsettings\x18\x03 \x01(\v2!.dc.command.v1.TopicGroupSettingsR\bsettings\"\xe1\x04\n" +
+	"\bsettings\x18\x03 \x01(\v2!.dc.command.v1.TopicGroupSettingsR\bsettings\"\x94\x05\n" +
 	"\x12TopicGroupSettings\x12(\n" +
 	"\rvisibility_ms\x18\x01 \x01(\x04H\x00R\fvisibilityMs\x88\x01\x01\x12*\n" +
 	"\x0emax_deliveries\x18\x02 \x01(\rH\x01R\rmaxDeliveries\x88\x01\x01\x12\x1f\n" +
@@ -2450,7 +2867,9 @@ const file_topic_proto_rawDesc = "" +
 	"\x03gid\x18\n" +
 	" \x01(\rH\tR\x03gid\x88\x01\x01\x12\x17\n" +
 	"\x04mode\x18\v \x01(\rH\n" +
-	"R\x04mode\x88\x01\x01B\x10\n" +
+	"R\x04mode\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"expires_ms\x182 \x01(\x04H\vR\texpiresMs\x88\x01\x01B\x10\n" +
 	"\x0e_visibility_msB\x11\n" +
 	"\x0f_max_deliveriesB\v\n" +
 	"\t_prefetchB\x0e\n" +
@@ -2461,10 +2880,11 @@ const file_topic_proto_rawDesc = "" +
 	"\v_topic_nameB\x06\n" +
 	"\x04_uidB\x06\n" +
 	"\x04_gidB\a\n" +
-	"\x05_mode\"U\n" +
+	"\x05_modeB\r\n" +
+	"\v_expires_ms\"U\n" +
 	"\tTopicSeek\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
-	"\acursors\x18\x02 \x03(\v2\x1a.dc.command.v1.TopicCursorR\acursors\"\xe5\x01\n" +
+	"\acursors\x18\x02 \x03(\v2\x1a.dc.command.v1.TopicCursorR\acursors\"\xb9\x02\n" +
 	"\n" +
 	"TopicGroup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12=\n" +
@@ -2472,17 +2892,59 @@ const file_topic_proto_rawDesc = "" +
 	"\bprogress\x18\x03 \x01(\v2\x1c.dc.command.v1.TopicProgressR\bprogress\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\x04 \x01(\x04R\tcreatedMs\x12/\n" +
-	"\x05fence\x182 \x01(\v2\x19.dc.command.v1.TopicStampR\x05fence\":\n" +
+	"\x05fence\x182 \x01(\v2\x19.dc.command.v1.TopicStampR\x05fence\x12\x1e\n" +
+	"\n" +
+	"membership\x183 \x01(\x06R\n" +
+	"membership\x122\n" +
+	"\x06starts\x184 \x03(\v2\x1a.dc.command.v1.TopicOffsetR\x06starts\"n\n" +
+	"\x10TopicSaveMembers\x12\x14\n" +
+	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12,\n" +
+	"\x03put\x18\x02 \x03(\v2\x1a.dc.command.v1.KafkaMemberR\x03put\x12\x16\n" +
+	"\x06remove\x18\x03 \x03(\fR\x06remove\"\xab\x04\n" +
+	"\vKafkaMember\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\fR\x02id\x12\x1a\n" +
+	"\binstance\x18\x02 \x01(\fR\binstance\x12\x10\n" +
+	"\x03uid\x18\x03 \x01(\rR\x03uid\x12\x1b\n" +
+	"\tclient_id\x18\x04 \x01(\fR\bclientId\x12\x12\n" +
+	"\x04host\x18\x05 \x01(\tR\x04host\x12\x1d\n" +
+	"\n" +
+	"session_ms\x18\x06 \x01(\x03R\tsessionMs\x12!\n" +
+	"\frebalance_ms\x18\a \x01(\x03R\vrebalanceMs\x12#\n" +
+	"\rprotocol_type\x18\b \x01(\fR\fprotocolType\x12:\n" +
+	"\tprotocols\x18\t \x03(\v2\x1c.dc.command.v1.KafkaProtocolR\tprotocols\x12\x16\n" +
+	"\x06topics\x18\n" +
+	" \x03(\fR\x06topics\x12\x18\n" +
+	"\agranted\x18\v \x03(\tR\agranted\x12\x1e\n" +
+	"\n" +
+	"assignment\x18\f \x01(\fR\n" +
+	"assignment\x12\x12\n" +
+	"\x04rank\x18\r \x01(\rR\x04rank\x12\x14\n" +
+	"\x05group\x18\x0e \x01(\tR\x05group\x12\x1e\n" +
+	"\n" +
+	"membership\x18\x0f \x01(\x06R\n" +
+	"membership\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x10 \x01(\x05R\n" +
+	"generation\x12\x1a\n" +
+	"\bprotocol\x18\x11 \x01(\fR\bprotocol\x12\x18\n" +
+	"\amembers\x18\x12 \x01(\rR\amembers\x12\x18\n" +
+	"\afounder\x18\x13 \x01(\rR\afounder\"?\n" +
+	"\rKafkaProtocol\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\fR\x04name\x12\x1a\n" +
+	"\bmetadata\x18\x02 \x01(\fR\bmetadata\":\n" +
 	"\n" +
 	"TopicStamp\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x16\n" +
-	"\x06serial\x18\x02 \x01(\x04R\x06serial\"\xc9\x01\n" +
+	"\x06serial\x18\x02 \x01(\x04R\x06serial\"\xe9\x01\n" +
 	"\vTopicCommit\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
 	"\x10settings_version\x18\x02 \x01(\x04R\x0fsettingsVersion\x12/\n" +
 	"\x05stamp\x18\x03 \x01(\v2\x19.dc.command.v1.TopicStampR\x05stamp\x124\n" +
 	"\aoffsets\x18\x04 \x03(\v2\x1a.dc.command.v1.TopicOffsetR\aoffsets\x12\x14\n" +
-	"\x05claim\x18\x05 \x01(\bR\x05claim\"\x90\x01\n" +
+	"\x05claim\x18\x05 \x01(\bR\x05claim\x12\x1e\n" +
+	"\n" +
+	"membership\x18\x06 \x01(\x06R\n" +
+	"membership\"\x90\x01\n" +
 	"\vTopicOffset\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x12R\x06offset\x12\x1a\n" +
@@ -2515,12 +2977,13 @@ const file_topic_proto_rawDesc = "" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x128\n" +
 	"\bprogress\x18\x03 \x01(\v2\x1c.dc.command.v1.TopicProgressR\bprogress\x12\x18\n" +
 	"\aflights\x18\x04 \x03(\fR\aflights\x12;\n" +
-	"\fdead_letters\x18\x05 \x03(\v2\x18.dc.command.v1.TopicPartR\vdeadLetters\"z\n" +
+	"\fdead_letters\x18\x05 \x03(\v2\x18.dc.command.v1.TopicPartR\vdeadLetters\"\x90\x01\n" +
 	"\tTopicTrim\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x10\n" +
 	"\x03log\x18\x02 \x01(\x04R\x03log\x12\x12\n" +
 	"\x04mark\x18\x03 \x01(\fR\x04mark\x12)\n" +
-	"\x10settings_version\x18\x04 \x01(\x04R\x0fsettingsVersion\"\xd8\x01\n" +
+	"\x10settings_version\x18\x04 \x01(\x04R\x0fsettingsVersion\x12\x14\n" +
+	"\x05first\x18\x05 \x01(\x04R\x05first\"\xd8\x01\n" +
 	"\fTopicCompact\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x14\n" +
 	"\x05draft\x18\x02 \x01(\x04R\x05draft\x124\n" +
@@ -2557,7 +3020,7 @@ func file_topic_proto_rawDescGZIP() []byte {
 	return file_topic_proto_rawDescData
 }
 
-var file_topic_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_topic_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_topic_proto_goTypes = []any{
 	(*TopicCommand)(nil),       // 0: dc.command.v1.TopicCommand
 	(*TopicSequence)(nil),      // 1: dc.command.v1.TopicSequence
@@ -2574,21 +3037,24 @@ var file_topic_proto_goTypes = []any{
 	(*TopicGroupSettings)(nil), // 12: dc.command.v1.TopicGroupSettings
 	(*TopicSeek)(nil),          // 13: dc.command.v1.TopicSeek
 	(*TopicGroup)(nil),         // 14: dc.command.v1.TopicGroup
-	(*TopicStamp)(nil),         // 15: dc.command.v1.TopicStamp
-	(*TopicCommit)(nil),        // 16: dc.command.v1.TopicCommit
-	(*TopicOffset)(nil),        // 17: dc.command.v1.TopicOffset
-	(*TopicProgress)(nil),      // 18: dc.command.v1.TopicProgress
-	(*TopicCursor)(nil),        // 19: dc.command.v1.TopicCursor
-	(*TopicBacklog)(nil),       // 20: dc.command.v1.TopicBacklog
-	(*TopicDeal)(nil),          // 21: dc.command.v1.TopicDeal
-	(*TopicTrim)(nil),          // 22: dc.command.v1.TopicTrim
-	(*TopicCompact)(nil),       // 23: dc.command.v1.TopicCompact
-	(*TopicRecord)(nil),        // 24: dc.command.v1.TopicRecord
-	(*TopicDeliver)(nil),       // 25: dc.command.v1.TopicDeliver
-	(*TopicGarbage)(nil),       // 26: dc.command.v1.TopicGarbage
-	(*EndTrash)(nil),           // 27: dc.command.v1.EndTrash
-	(*SetSafeguards)(nil),      // 28: dc.command.v1.SetSafeguards
-	(*Safeguards)(nil),         // 29: dc.command.v1.Safeguards
+	(*TopicSaveMembers)(nil),   // 15: dc.command.v1.TopicSaveMembers
+	(*KafkaMember)(nil),        // 16: dc.command.v1.KafkaMember
+	(*KafkaProtocol)(nil),      // 17: dc.command.v1.KafkaProtocol
+	(*TopicStamp)(nil),         // 18: dc.command.v1.TopicStamp
+	(*TopicCommit)(nil),        // 19: dc.command.v1.TopicCommit
+	(*TopicOffset)(nil),        // 20: dc.command.v1.TopicOffset
+	(*TopicProgress)(nil),      // 21: dc.command.v1.TopicProgress
+	(*TopicCursor)(nil),        // 22: dc.command.v1.TopicCursor
+	(*TopicBacklog)(nil),       // 23: dc.command.v1.TopicBacklog
+	(*TopicDeal)(nil),          // 24: dc.command.v1.TopicDeal
+	(*TopicTrim)(nil),          // 25: dc.command.v1.TopicTrim
+	(*TopicCompact)(nil),       // 26: dc.command.v1.TopicCompact
+	(*TopicRecord)(nil),        // 27: dc.command.v1.TopicRecord
+	(*TopicDeliver)(nil),       // 28: dc.command.v1.TopicDeliver
+	(*TopicGarbage)(nil),       // 29: dc.command.v1.TopicGarbage
+	(*EndTrash)(nil),           // 30: dc.command.v1.EndTrash
+	(*SetSafeguards)(nil),      // 31: dc.command.v1.SetSafeguards
+	(*Safeguards)(nil),         // 32: dc.command.v1.Safeguards
 }
 var file_topic_proto_depIdxs = []int32{
 	5,  // 0: dc.command.v1.TopicCommand.publish:type_name -> dc.command.v1.TopicPublish
@@ -2596,41 +3062,45 @@ var file_topic_proto_depIdxs = []int32{
 	10, // 2: dc.command.v1.TopicCommand.drop:type_name -> dc.command.v1.TopicDrop
 	11, // 3: dc.command.v1.TopicCommand.put_group:type_name -> dc.command.v1.TopicPutGroup
 	13, // 4: dc.command.v1.TopicCommand.seek:type_name -> dc.command.v1.TopicSeek
-	21, // 5: dc.command.v1.TopicCommand.deal:type_name -> dc.command.v1.TopicDeal
-	22, // 6: dc.command.v1.TopicCommand.trim:type_name -> dc.command.v1.TopicTrim
-	23, // 7: dc.command.v1.TopicCommand.compact:type_name -> dc.command.v1.TopicCompact
-	25, // 8: dc.command.v1.TopicCommand.deliver:type_name -> dc.command.v1.TopicDeliver
+	24, // 5: dc.command.v1.TopicCommand.deal:type_name -> dc.command.v1.TopicDeal
+	25, // 6: dc.command.v1.TopicCommand.trim:type_name -> dc.command.v1.TopicTrim
+	26, // 7: dc.command.v1.TopicCommand.compact:type_name -> dc.command.v1.TopicCompact
+	28, // 8: dc.command.v1.TopicCommand.deliver:type_name -> dc.command.v1.TopicDeliver
 	4,  // 9: dc.command.v1.TopicCommand.delivered:type_name -> dc.command.v1.TopicTicket
-	27, // 10: dc.command.v1.TopicCommand.end_trash:type_name -> dc.command.v1.EndTrash
-	28, // 11: dc.command.v1.TopicCommand.safeguards:type_name -> dc.command.v1.SetSafeguards
-	16, // 12: dc.command.v1.TopicCommand.commit:type_name -> dc.command.v1.TopicCommit
-	2,  // 13: dc.command.v1.TopicCommand.quotas:type_name -> dc.command.v1.TopicQuota
-	1,  // 14: dc.command.v1.TopicCommand.sequence:type_name -> dc.command.v1.TopicSequence
-	4,  // 15: dc.command.v1.TopicResult.tickets:type_name -> dc.command.v1.TopicTicket
-	6,  // 16: dc.command.v1.TopicPublish.parts:type_name -> dc.command.v1.TopicPart
-	29, // 17: dc.command.v1.TopicSettings.safeguards:type_name -> dc.command.v1.Safeguards
-	7,  // 18: dc.command.v1.TopicState.settings:type_name -> dc.command.v1.TopicSettings
-	7,  // 19: dc.command.v1.TopicSet.settings:type_name -> dc.command.v1.TopicSettings
-	11, // 20: dc.command.v1.TopicSet.consumer_groups:type_name -> dc.command.v1.TopicPutGroup
-	12, // 21: dc.command.v1.TopicPutGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
-	19, // 22: dc.command.v1.TopicSeek.cursors:type_name -> dc.command.v1.TopicCursor
-	12, // 23: dc.command.v1.TopicGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
-	18, // 24: dc.command.v1.TopicGroup.progress:type_name -> dc.command.v1.TopicProgress
-	15, // 25: dc.command.v1.TopicGroup.fence:type_name -> dc.command.v1.TopicStamp
-	15, // 26: dc.command.v1.TopicCommit.stamp:type_name -> dc.command.v1.TopicStamp
-	17, // 27: dc.command.v1.TopicCommit.offsets:type_name -> dc.command.v1.TopicOffset
-	15, // 28: dc.command.v1.TopicOffset.stamp:type_name -> dc.command.v1.TopicStamp
-	19, // 29: dc.command.v1.TopicProgress.cursors:type_name -> dc.command.v1.TopicCursor
-	20, // 30: dc.command.v1.TopicCursor.backlogs:type_name -> dc.command.v1.TopicBacklog
-	18, // 31: dc.command.v1.TopicDeal.progress:type_name -> dc.command.v1.TopicProgress
-	6,  // 32: dc.command.v1.TopicDeal.dead_letters:type_name -> dc.command.v1.TopicPart
-	24, // 33: dc.command.v1.TopicCompact.records:type_name -> dc.command.v1.TopicRecord
-	4,  // 34: dc.command.v1.TopicDeliver.first:type_name -> dc.command.v1.TopicTicket
-	35, // [35:35] is the sub-list for method output_type
-	35, // [35:35] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	30, // 10: dc.command.v1.TopicCommand.end_trash:type_name -> dc.command.v1.EndTrash
+	31, // 11: dc.command.v1.TopicCommand.safeguards:type_name -> dc.command.v1.SetSafeguards
+	19, // 12: dc.command.v1.TopicCommand.commit:type_name -> dc.command.v1.TopicCommit
+	15, // 13: dc.command.v1.TopicCommand.save_members:type_name -> dc.command.v1.TopicSaveMembers
+	2,  // 14: dc.command.v1.TopicCommand.quotas:type_name -> dc.command.v1.TopicQuota
+	1,  // 15: dc.command.v1.TopicCommand.sequence:type_name -> dc.command.v1.TopicSequence
+	4,  // 16: dc.command.v1.TopicResult.tickets:type_name -> dc.command.v1.TopicTicket
+	6,  // 17: dc.command.v1.TopicPublish.parts:type_name -> dc.command.v1.TopicPart
+	32, // 18: dc.command.v1.TopicSettings.safeguards:type_name -> dc.command.v1.Safeguards
+	7,  // 19: dc.command.v1.TopicState.settings:type_name -> dc.command.v1.TopicSettings
+	7,  // 20: dc.command.v1.TopicSet.settings:type_name -> dc.command.v1.TopicSettings
+	11, // 21: dc.command.v1.TopicSet.consumer_groups:type_name -> dc.command.v1.TopicPutGroup
+	12, // 22: dc.command.v1.TopicPutGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
+	22, // 23: dc.command.v1.TopicSeek.cursors:type_name -> dc.command.v1.TopicCursor
+	12, // 24: dc.command.v1.TopicGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
+	21, // 25: dc.command.v1.TopicGroup.progress:type_name -> dc.command.v1.TopicProgress
+	18, // 26: dc.command.v1.TopicGroup.fence:type_name -> dc.command.v1.TopicStamp
+	20, // 27: dc.command.v1.TopicGroup.starts:type_name -> dc.command.v1.TopicOffset
+	16, // 28: dc.command.v1.TopicSaveMembers.put:type_name -> dc.command.v1.KafkaMember
+	17, // 29: dc.command.v1.KafkaMember.protocols:type_name -> dc.command.v1.KafkaProtocol
+	18, // 30: dc.command.v1.TopicCommit.stamp:type_name -> dc.command.v1.TopicStamp
+	20, // 31: dc.command.v1.TopicCommit.offsets:type_name -> dc.command.v1.TopicOffset
+	18, // 32: dc.command.v1.TopicOffset.stamp:type_name -> dc.command.v1.TopicStamp
+	22, // 33: dc.command.v1.TopicProgress.cursors:type_name -> dc.command.v1.TopicCursor
+	23, // 34: dc.command.v1.TopicCursor.backlogs:type_name -> dc.command.v1.TopicBacklog
+	21, // 35: dc.command.v1.TopicDeal.progress:type_name -> dc.command.v1.TopicProgress
+	6,  // 36: dc.command.v1.TopicDeal.dead_letters:type_name -> dc.command.v1.TopicPart
+	27, // 37: dc.command.v1.TopicCompact.records:type_name -> dc.command.v1.TopicRecord
+	4,  // 38: dc.command.v1.TopicDeliver.first:type_name -> dc.command.v1.TopicTicket
+	39, // [39:39] is the sub-list for method output_type
+	39, // [39:39] is the sub-list for method input_type
+	39, // [39:39] is the sub-list for extension type_name
+	39, // [39:39] is the sub-list for extension extendee
+	0,  // [0:39] is the sub-list for field type_name
 }
 
 func init() { file_topic_proto_init() }
@@ -2658,6 +3128,8 @@ func file_topic_proto_init() {
 		(*TopicCommand_Safeguards)(nil),
 		(*TopicCommand_Commit)(nil),
 		(*TopicCommand_Coordinate)(nil),
+		(*TopicCommand_SaveMembers)(nil),
+		(*TopicCommand_ExpireGroup)(nil),
 	}
 	file_topic_proto_msgTypes[12].OneofWrappers = []any{}
 	type x struct{}
@@ -2666,7 +3138,7 @@ func file_topic_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_topic_proto_rawDesc), len(file_topic_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   27,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -79,6 +79,9 @@ func (s *step) putGroup(st *command.TopicState, c *command.TopicPutGroup) error 
 		}
 	}
 	proto.Merge(g.Settings, c.Settings)
+	if !c.Create {
+		g.Settings.ExpiresMs = nil // somebody has given it an owner, a mode or a setting, which must not be lost
+	}
 	if err := checkGroupSettings(s.topic, g.Settings); err != nil {
 		return err
 	}
@@ -135,6 +138,7 @@ func (s *step) seek(st *command.TopicState, c *command.TopicSeek) error {
 		cursor.Epoch, cursor.Backlogs = cursor.Epoch+1, nil
 		cursor.Next, cursor.Scout, cursor.Ahead = max(p.First, min(to.Next, p.Next())), 0, 0
 	}
+	s.renew(g)
 	g.Progress.Round, g.Progress.LastLapsed = g.Progress.Round+1, g.Progress.LastLease
 	s.Set(groupKey(s.topic, c.Name), codec.Encode(g))
 	return nil

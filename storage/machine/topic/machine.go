@@ -95,6 +95,10 @@ func (s *step) run(c *command.TopicCommand) (result []byte, err error) {
 		err = s.commit(op.Commit)
 	case *command.TopicCommand_Coordinate:
 		s.coordinate()
+	case *command.TopicCommand_SaveMembers:
+		err = s.saveMembers(op.SaveMembers)
+	case *command.TopicCommand_ExpireGroup:
+		err = s.expireGroup(op.ExpireGroup)
 	case *command.TopicCommand_Deal:
 		err = s.deal(op.Deal)
 	case *command.TopicCommand_Trim:

@@ -72,8 +72,12 @@ func (s *step) commit(c *command.TopicCommit) error {
 	case before(c.Stamp, g.Fence):
 		return dc.Errorf(dc.Stale, "", "", "the consumer group has a later generation or coordinator")
 	}
-	if err := checkOffsets(c.Offsets, Local(st.Settings, dc.GroupID(s.group))); err != nil {
+	local := Local(st.Settings, dc.GroupID(s.group))
+	if err := cmp.Or(checkOffsets(c.Offsets, local), s.checkExpiry(g, c)); err != nil {
 		return err
+	}
+	if c.Membership != 0 {
+		s.noteStarts(g, c, local)
 	}
 	if g.Fence == nil {
 		s.Emit(Changed{s.topic}) // for readers that wait

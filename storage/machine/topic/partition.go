@@ -94,12 +94,15 @@ func (s *step) trim(c *command.TopicTrim) error {
 	}
 	p, to := ReadPartition(s, s.topic, c.Partition), decodeMark(c.Mark)
 	l := p.Oldest()
-	if l.ID != c.Log || to.Messages <= l.First.Messages {
+	cuts := to.Messages > l.First.Messages
+	if l.ID != c.Log || !cuts && c.First == 0 {
 		return errOvertaken
 	}
-	s.cut(l, to)
+	if cuts {
+		s.cut(l, to)
+	}
 	s.discardLog(&p.draft) // it would bring back what is removed now
-	p.First = to.Offset
+	p.First = max(p.First, to.Offset, c.First)
 	s.storePartition(s.topic, c.Partition, p)
 	return nil
 }

@@ -11,6 +11,7 @@ import (
 // and those deliveries do not count towards a dead letter. Later leases have numbers above floor, so an
 // acknowledgement that was meant for the old cluster matches none of them.
 func Restore(e *edit.Editor, floor uint64) {
+	e.Delete(under(key(rowMember)))
 	e.Each(under(key(rowFlights)), func(tx storage.Tx, k, page []byte) {
 		var row []byte
 		for f := range eachFlight(page) {
@@ -24,6 +25,9 @@ func Restore(e *edit.Editor, floor uint64) {
 	e.Each(under(key(rowGroup)), func(tx storage.Tx, k, value []byte) {
 		g := &command.TopicGroup{}
 		codec.Decode(value, g)
+		if g.Settings.GetExpiresMs() > NothingCommitted { // the backup may be older than dc.KafkaGroupRetention
+			g.Settings.ExpiresMs = nil
+		}
 		g.Progress.LastLease = max(g.Progress.LastLease, floor)
 		g.Progress.LastLapsed = g.Progress.LastLease
 		tx.Set(k, codec.Encode(g))

@@ -23,6 +23,7 @@ const (
 	rowFlights   = 'F' // topic, consumer group, partition, epoch, page: Flights
 	rowOffset    = 'M' // topic, consumer group, partition: command.TopicOffset
 	rowEpoch     = 'L' // the epoch of the latest coordinator of Kafka's consumer groups
+	rowMember    = 'K' // id: command.KafkaMember
 	rowTimer     = 'W' // time, the key of a row: nothing
 	rowGarbage   = 'X' // number: command.TopicGarbage
 	rowOutbox    = 'O' // group: outbox
