@@ -29,7 +29,7 @@ func TestFramings(t *testing.T) {
 	m := members(t, 1)[0]
 	m.expect(t, ask+`mkdir l; echo framing length > l/.dc/ctl; { printf '\0\0\0\3a'; printf '\n\377\0\0\0\0'; } >> l/log; od -An -tx1 l/log; ask l/.dc/fetch from=0 | jq -c 'del(.time)'`,
 		"00 00 00 03 61 0a ff 00 00 00 00\n"+`{"offset":0,"base64":"YQr/"}`+"\n"+`{"offset":1,"value":""}`)
-	m.refuse(t, `echo hello >> l/log`, "framing is length")
+	m.refuse(t, `printf '\5\0\0\0hello' >> l/log`, "framing is length")
 	m.refuse(t, `printf '\0\0\0\3a' | tee -a l/log`, "5 bytes into a message")
 	m.refuse(t, `echo framing line > l/.dc/ctl`, "before the first")
 	const line = `{"key":"k","headers":{"a":"\"b\""},"priority":2,"timestamp":"2020-01-02T03:04:05.006Z","value":"two\nlines\u0001"}`

@@ -38,7 +38,8 @@ func (t turn) give() { <-t }
 type frameWriter struct {
 	framing message.Framing
 	rule    lineRule
-	most    int // frames of one commit
+	hold    bool // the topic says `unterminated hold`
+	most    int  // frames of one commit
 	commit  func(ctx context.Context, contents [][]byte) error
 	opened  context.Context // the values of the open(2), for commits that no system call waits for
 
@@ -82,6 +83,12 @@ func (w *frameWriter) Write(ctx context.Context, data []byte, off int64) (int, e
 	if err := w.takeFailure(); err != nil {
 		return 0, err
 	}
+	if w.framing == message.Length && len(w.tail) == 0 && isText(data) {
+		if w.refused { // it may be the message whose length was refused
+			return 0, invalid("the topic's framing is length, and the write before was refused; open the log again")
+		}
+		w.framing, w.rule = message.Line, logRule(message.Line, w.hold)
+	}
 	w.due, w.flushed, w.fence = time.Time{}, false, dc.FenceOf(ctx)
 	w.sawNewline = w.sawNewline || bytes.IndexByte(data, '\n') >= 0
 	rule := w.ruleAfter(len(data))
@@ -94,6 +101,9 @@ func (w *frameWriter) Write(ctx context.Context, data []byte, off int64) (int, e
 	}
 	return n, err
 }
+
+// isText tells that a write cannot begin with the length of a message, which has a zero byte in either byte order.
+func isText(data []byte) bool { return len(data) > 0 && bytes.IndexByte(data, 0) < 0 }
 
 // write commits the frames that data completes. With ends, its end is that of a line.
 func (w *frameWriter) write(ctx context.Context, data []byte, ends bool) (int, error) {

@@ -179,3 +179,11 @@ func TestHoldingIsASetting(t *testing.T) {
 	m.refuse(t, `echo unterminated > t/.dc/ctl`, "publish|hold")
 	m.expect(t, show+`echo unterminated publish > t/.dc/ctl; { printf a; printf b; } >> t/log; show t`, "a|b|")
 }
+
+func TestTextIsLinesInATopicThatIsFramedByLength(t *testing.T) {
+	members(t, 1)[0].expect(t, `mkdir l; echo framing length > l/.dc/ctl
+		echo 42 >> l/log; printf 'order 1\nb' >> l/log; { printf '\0\0\0\2'; echo c; } >> l/log
+		{ printf '\2\0\0\0' || echo d; } 2> /dev/null >> l/log || echo refused
+		tr '\0-\7\n' '0-7|' < l/log`,
+		"refused\n0002420007order 10001b0002c|")
+}
