@@ -82,6 +82,9 @@ func (t topic) begin(ctx context.Context, r fetchRequest) (at fetchPosition, err
 		if c.Offset == latest {
 			c.Offset, c.Exact = p.Next, true
 		}
+		if !c.Exact { // the oldest batch may begin with deleted records
+			c.Offset = max(c.Offset, p.First)
+		}
 		at.Cursors = append(at.Cursors, c)
 	}
 	return at, nil

@@ -8,6 +8,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/storage/command"
+	"missingos/storage/machine/topic"
 )
 
 // What the coordinator of Kafka's consumer groups needs. All of it needs the format of 0.13.
@@ -58,11 +59,19 @@ func (t *Topics) KafkaGroups(ctx context.Context, d Descriptor) ([]string, error
 // Offsets returns a group's offsets in the partitions that have one. It fails with dc.NotFound if there is no such
 // group, and with dc.Busy if it is read through its files.
 func (t *Topics) Offsets(ctx context.Context, d Descriptor, group string) ([]*command.TopicOffset, error) {
-	return t.offsets(ctx, d, group, false)
+	return t.offsets(ctx, d, group, false, 0)
+}
+
+// OffsetsOrStarts is [Topics.Offsets] for a group with members. For a partition without an offset it returns where the
+// members have started, if the partition was empty then and their coordinator had an earlier epoch.
+func (t *Topics) OffsetsOrStarts(
+	ctx context.Context, d Descriptor, group string, epoch uint64,
+) ([]*command.TopicOffset, error) {
+	return t.offsets(ctx, d, group, false, epoch)
 }
 
 func (t *Topics) offsets(
-	ctx context.Context, d Descriptor, group string, asMember bool,
+	ctx context.Context, d Descriptor, group string, asMember bool, epoch uint64,
 ) ([]*command.TopicOffset, error) {
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
@@ -76,6 +85,12 @@ func (t *Topics) offsets(
 						&dcpb.TopicOffsetsRequest{Header: h, Topic: l.ref, Group: group, AsMember: asMember})
 				})
 			found[i] = r.GetOffsets()
+			for _, start := range r.GetStarts() {
+				committed := func(o *command.TopicOffset) bool { return o.Partition == start.Partition }
+				if start.Stamp.GetEpoch() < epoch && !slices.ContainsFunc(found[i], committed) {
+					found[i] = append(found[i], start)
+				}
+			}
 			return t.notYet(ctx, d, group, l.groups[i], err)
 		})
 	})
@@ -88,15 +103,26 @@ const kafkaGroupMode = 0o755
 // OpenKafkaGroup checks that the caller may consume and commit in a group, and makes the group if there is none. It
 // fails with dc.Busy if the group is read through its files.
 func (t *Topics) OpenKafkaGroup(ctx context.Context, d Descriptor, group string) error {
-	_, err := t.offsets(ctx, d, group, true)
+	_, err := t.offsets(ctx, d, group, true, 0)
 	if errors.Is(err, dc.NotFound) {
-		p, _ := dc.PrincipalOf(ctx)
-		err = t.CreateOwnedGroup(ctx, d, group, p.UID, p.GID, kafkaGroupMode)
+		err = t.createKafkaGroup(ctx, d, group)
 		if err == nil || errors.Is(err, dc.Exists) {
-			_, err = t.offsets(ctx, d, group, true)
+			_, err = t.offsets(ctx, d, group, true, 0)
 		}
 	}
 	return err
+}
+
+func (t *Topics) createKafkaGroup(ctx context.Context, d Descriptor, group string) error {
+	p, _ := dc.PrincipalOf(ctx)
+	if t.c.cfg.Formats.Check(dc.Format014) != nil {
+		return t.CreateOwnedGroup(ctx, d, group, p.UID, p.GID, kafkaGroupMode)
+	}
+	put := &command.TopicPutGroup{Name: group, Create: true, Settings: &command.TopicGroupSettings{
+		Uid: &p.UID, Gid: &p.GID, Mode: new(uint32(kafkaGroupMode)), ExpiresMs: new(uint64(topic.NothingCommitted)),
+	}}
+	c := &command.TopicCommand{Op: &command.TopicCommand_PutGroup{PutGroup: put}}
+	return t.changeGroup(ctx, d, group, "topic.mkgroup", c)
 }
 
 // Commit stores offsets of distinct partitions, and makes the group if there is none. It skips partitions that the
@@ -118,23 +144,37 @@ func (t *Topics) Commit(
 	if len(offsets) == 0 {
 		return l.partitions(), nil
 	}
-	return l.partitions(), t.commit(ctx, d, group, stamp, offsets)
+	return l.partitions(), t.commit(ctx, d, group, stamp, offsets, 0)
 }
 
 // FenceOffsets makes all later commits with an earlier stamp fail.
 func (t *Topics) FenceOffsets(ctx context.Context, d Descriptor, group string, stamp *command.TopicStamp) error {
-	return t.commit(ctx, d, group, stamp, nil)
+	return t.commit(ctx, d, group, stamp, nil, 0)
+}
+
+// BeginGeneration is [Topics.FenceOffsets], and records the starts for [Topics.OffsetsOrStarts]. Those of another
+// membership are forgotten.
+func (t *Topics) BeginGeneration(
+	ctx context.Context, d Descriptor, group string, stamp *command.TopicStamp, membership uint64,
+) error {
+	if t.c.cfg.Formats.Check(dc.Format014) != nil {
+		membership = 0
+	}
+	return t.commit(ctx, d, group, stamp, nil, membership)
 }
 
 func (t *Topics) commit(
 	ctx context.Context, d Descriptor, group string, stamp *command.TopicStamp, offsets []*command.TopicOffset,
+	membership uint64,
 ) error {
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
 	send := func(claim bool, offsets []*command.TopicOffset, stamp *command.TopicStamp) error {
 		return t.withLayout(ctx, d, func(l *layout) error {
 			return together(len(l.groups), func(i int) error {
-				c := &command.TopicCommit{Name: group, SettingsVersion: l.set.Version, Stamp: stamp, Claim: claim}
+				c := &command.TopicCommit{
+					Name: group, SettingsVersion: l.set.Version, Stamp: stamp, Claim: claim, Membership: membership,
+				}
 				for _, o := range offsets {
 					if o.Partition >= l.partitions() {
 						return noPartition(l, o.Partition)
@@ -159,6 +199,11 @@ func (t *Topics) commit(
 			err = send(true, nil, &command.TopicStamp{Epoch: stamp.GetEpoch()})
 		}
 		if err == nil || errors.Is(err, dc.Stale) { // another caller has claimed it
+			err = send(true, offsets, stamp)
+		}
+	}
+	if errors.Is(err, dc.Range) {
+		if err = t.RenewGroup(ctx, d, group); err == nil {
 			err = send(true, offsets, stamp)
 		}
 	}

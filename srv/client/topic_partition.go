@@ -26,6 +26,7 @@ type Run struct {
 	Messages  iter.Seq2[*message.Message, error]
 	Count     int // about, like SizeBytes
 	SizeBytes int
+	SentBytes int // counts towards [KafkaSettings.MaxBatchBytes]
 	// Sequence, if set, makes a repetition harmless. An old epoch is dc.Stale, and a number out of order dc.Range.
 	Sequence *command.TopicSequence
 }
@@ -37,7 +38,11 @@ func (t *Topics) Append(ctx context.Context, d Descriptor, run Run) (offset uint
 	}
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
-	if _, err := t.layoutWith(ctx, d, run.Partition); err != nil {
+	l, err := t.layoutWith(ctx, d, run.Partition)
+	if err == nil && run.checkSize(l) != nil { // the limit may have been raised
+		_, _, err = t.askHome(ctx, d)
+	}
+	if err != nil {
 		return 0, missingPartition(err)
 	}
 	weight := pendingWeight(run.SizeBytes)
@@ -49,7 +54,7 @@ func (t *Topics) Append(ctx context.Context, d Descriptor, run Run) (offset uint
 		if run.Partition >= l.partitions() { // a slow answer has brought back an older layout
 			return dc.Conflict
 		}
-		parts, err := run.pack(l)
+		parts, err := run.pack(l, t.c.cfg.Formats.Check(dc.Format014) == nil)
 		if err != nil {
 			return err
 		}
@@ -76,7 +81,19 @@ func missingPartition(err error) error {
 	return err
 }
 
-func (run Run) pack(l *layout) (parts []*command.TopicPart, _ error) {
+func (run Run) checkSize(l *layout) error {
+	if limit := l.set.MaxBatchBytes; limit > 0 && uint64(run.SentBytes) > limit {
+		return dc.Errorf(dc.TooLarge, "", "", "a batch of %d bytes exceeds the topic's max.message.bytes of %d",
+			run.SentBytes, limit)
+	}
+	return nil
+}
+
+// pack gives messages the flag message.Unrestricted where they need it, if that is allowed.
+func (run Run) pack(l *layout, unrestricted bool) (parts []*command.TopicPart, _ error) {
+	if err := run.checkSize(l); err != nil {
+		return nil, err
+	}
 	b := batch.Builder{Head: batch.Head{Framing: message.Framing(l.set.Framing)}}
 	finish := func() {
 		parts = append(parts, &command.TopicPart{
@@ -87,6 +104,9 @@ func (run Run) pack(l *layout) (parts []*command.TopicPart, _ error) {
 	for m, err := range run.Messages {
 		if err != nil {
 			return nil, err
+		}
+		if unrestricted && m.Check(b.Framing) != nil {
+			m.Flags |= message.Unrestricted
 		}
 		if err := p.address(l, m, to); err != nil {
 			return nil, dc.Errorf(dc.KindOf(err), "", "", "message %d: %w%s", n+1, err, framingHint(l, m))
@@ -110,7 +130,8 @@ func (run Run) pack(l *layout) (parts []*command.TopicPart, _ error) {
 
 // framingHint is for publishers who may never have seen the mount.
 func framingHint(l *layout, m *message.Message) string {
-	if message.Framing(l.set.Framing) != message.Line || !bytes.ContainsRune(m.Value, '\n') {
+	if message.Framing(l.set.Framing) != message.Line || m.Flags&message.Unrestricted != 0 ||
+		!bytes.ContainsRune(m.Value, '\n') {
 		return ""
 	}
 	return "; write `framing length` to /dc/topics/" + l.d.Name + "/.dc/ctl while the topic is empty"
@@ -121,6 +142,9 @@ type Bounds struct {
 	First, Next uint64
 	Compacted   bool // the topic is set to `compact key`
 	Err         error
+
+	group   dc.GroupID
+	version uint64 // of the settings
 }
 
 // Bounds fills in those of the partitions that are the keys of a map. The caller must be allowed to read the topic.
@@ -136,7 +160,9 @@ func (t *Topics) Bounds(ctx context.Context, d Descriptor, partitions map[uint32
 	})
 	for i, g := range groups {
 		for _, c := range g.cursors {
-			partitions[c.Partition] = boundsIn(replies[i], errs[i], c.Partition)
+			b := boundsIn(replies[i], errs[i], c.Partition)
+			b.group, b.version = g.id, replies[i].GetState().GetSettings().GetVersion()
+			partitions[c.Partition] = b
 		}
 	}
 }
@@ -170,6 +196,21 @@ func (t *Topics) AwaitGrowth(ctx context.Context, d Descriptor, partitions map[u
 			}
 		}
 	})
+}
+
+// DeleteBefore removes the messages of a partition before an offset; dc.Range if that is beyond its end. The file `log`
+// loses only whole batches. It needs the format of 0.14.
+func (t *Topics) DeleteBefore(ctx context.Context, d Descriptor, partition uint32, offset uint64) error {
+	if err := t.c.cfg.Formats.Check(dc.Format014); err != nil {
+		return err
+	}
+	l, err := t.layoutWith(ctx, d, partition)
+	if err != nil || offset == 0 {
+		return missingPartition(err)
+	}
+	trim := &command.TopicCommand_Trim{Trim: &command.TopicTrim{Partition: partition, First: offset}}
+	_, err = t.change(ctx, l.groupOf(partition), &command.TopicCommand{Topic: d.ID, Op: trim})
+	return err
 }
 
 type groupCursors struct {

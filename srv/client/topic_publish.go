@@ -178,6 +178,9 @@ func (t *Topics) pack(ctx context.Context, p *packing, messages []Outgoing) erro
 		if err == nil && m.Flags != 0 {
 			err = t.c.cfg.Formats.Check(dc.Format013)
 		}
+		if err == nil && m.Flags&message.Unrestricted != 0 {
+			err = t.c.cfg.Formats.Check(dc.Format014)
+		}
 		if err == nil {
 			err = p.address(l, &m, h)
 		}

@@ -30,6 +30,23 @@ type TopicSettings struct {
 	HoldUnterminated bool
 	// Safeguards are changed by [Topics.SetSafeguards], not by [Topics.Set].
 	Safeguards Safeguards
+	Kafka      KafkaSettings
+}
+
+// KafkaSettings are the settings that only Kafka's clients change. All but the zero value need the format of 0.14.
+type KafkaSettings struct {
+	TombstoneAge  time.Duration // counts if it is more than dc.TopicTombstoneAge
+	CompactWithin time.Duration // the longest that a large partition waits for compaction; 0: a day
+	MaxBatchBytes uint64        // 0: only the general limits
+	Configs       string        // as the client has stated them, in lines of NAME=VALUE
+}
+
+// KafkaSettingsOf reads them from stored settings.
+func KafkaSettingsOf(s *command.TopicSettings) KafkaSettings {
+	return KafkaSettings{
+		TombstoneAge: millis(s.GetTombstoneMs()), CompactWithin: millis(s.GetCompactWithinMs()),
+		MaxBatchBytes: s.GetMaxBatchBytes(), Configs: s.GetKafkaConfigs(),
+	}
 }
 
 func millis(ms uint64) time.Duration { return time.Duration(ms) * time.Millisecond }
@@ -41,7 +58,7 @@ func (l *layout) settings() TopicSettings {
 	return TopicSettings{
 		Partitions: int(l.partitions()), Framing: message.Framing(s.Framing), Key: s.Key, Retention: millis(s.RetentionMs), RetentionBytes: s.RetentionBytes,
 		Compact: millis(s.CompactMs), Dedupe: cmp.Or(millis(s.DedupeMs), dc.TopicDedupe), SegmentBytes: cmp.Or(s.SegmentBytes, dc.TopicSegmentBytes), Temporary: millis(s.TemporaryMs),
-		HoldUnterminated: s.HoldUnterminated, Safeguards: safeguardsOf(s.Safeguards),
+		HoldUnterminated: s.HoldUnterminated, Safeguards: safeguardsOf(s.Safeguards), Kafka: KafkaSettingsOf(s),
 	}
 }
 
@@ -69,6 +86,11 @@ func (t *Topics) Set(ctx context.Context, d Descriptor, edit func(*TopicSettings
 				return err
 			}
 		}
+		if s.Kafka != (KafkaSettings{}) {
+			if err := t.c.cfg.Formats.Check(dc.Format014); err != nil {
+				return err
+			}
+		}
 		if err := t.checkFraming(ctx, l, s.Framing); err != nil {
 			return err
 		}
@@ -79,7 +101,8 @@ func (t *Topics) Set(ctx context.Context, d Descriptor, edit func(*TopicSettings
 		set := &command.TopicSettings{
 			Version: l.set.Version + 1, Groups: groups, Framing: uint32(s.Framing), Key: s.Key, RetentionMs: inMillis(s.Retention), RetentionBytes: s.RetentionBytes,
 			CompactMs: inMillis(s.Compact), DedupeMs: inMillis(s.Dedupe), SegmentBytes: s.SegmentBytes, TemporaryMs: inMillis(s.Temporary),
-			HoldUnterminated: s.HoldUnterminated,
+			HoldUnterminated: s.HoldUnterminated, KafkaConfigs: s.Kafka.Configs, MaxBatchBytes: s.Kafka.MaxBatchBytes,
+			TombstoneMs: inMillis(s.Kafka.TombstoneAge), CompactWithinMs: inMillis(s.Kafka.CompactWithin),
 		}
 		_, err = t.change(ctx, d.Group, &command.TopicCommand{Topic: d.ID, Op: &command.TopicCommand_Set{Set: &command.TopicSet{Settings: set}}})
 		return err
@@ -147,6 +170,7 @@ type TopicStat struct {
 	Partitions     []TopicPartition
 	ConsumerGroups uint64
 	UsedBytes      uint64 // what counts towards its quota, if it has one
+	Configured     bool   // its settings have been written since it was made
 }
 
 // TopicPartition is how a partition stands.
@@ -186,6 +210,7 @@ func (t *Topics) statAll(ctx context.Context, d Descriptor, o statOptions) (st T
 	defer cancel()
 	err = t.withLayout(ctx, d, func(l *layout) error {
 		st = TopicStat{Settings: l.settings(), Partitions: make([]TopicPartition, l.partitions())}
+		st.Configured = l.set.Version > 0
 		used.Store(0)
 		return together(len(l.groups), func(i int) error {
 			reply, err := t.stat(ctx, d, l.groups[i], o)

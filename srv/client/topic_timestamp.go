@@ -14,9 +14,17 @@ import (
 func (t *Topics) FindTimestamp(
 	ctx context.Context, d Descriptor, partition uint32, ms int64,
 ) (offset, foundMs int64, _ error) {
-	id := lane{d.ID, partition}
+	return t.FindTimestampFrom(ctx, d, TopicCursor{Partition: partition}, ms)
+}
+
+// FindTimestampFrom is [Topics.FindTimestamp] with a cursor at the partition's first offset. It skips what
+// [Topics.DeleteBefore] has left of a batch.
+func (t *Topics) FindTimestampFrom(
+	ctx context.Context, d Descriptor, c TopicCursor, ms int64,
+) (offset, foundMs int64, _ error) {
+	id := lane{d.ID, c.Partition}
 	at := t.scanned.before(id, ms)
-	c := TopicCursor{Partition: partition, Offset: at.offset}
+	c.Offset = max(c.Offset, at.offset)
 	offset, foundMs = -1, -1
 	for page := 1; ; page++ {
 		r := c.request(pageBytes)

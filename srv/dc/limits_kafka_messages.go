@@ -5,7 +5,7 @@ import "time"
 // Limits of producing and fetching through Kafka's protocol.
 const (
 	MaxKafkaBatchBytes          = 8 * MiB   // the records of one batch, decompressed
-	MaxKafkaDecompressedBytes   = 64 * MiB  // of one request; the client must send further batches again
+	MaxKafkaDecompressedBytes   = 64 * MiB  // that one request holds at a time; its further batches wait
 	MaxKafkaDecompressionMemory = 256 * MiB // of one node; further batches wait
 
 	MaxKafkaFetchBytes  = 16 * MiB  // the records of one response

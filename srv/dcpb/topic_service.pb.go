@@ -86,7 +86,7 @@ func (x TopicSettleRequest_Outcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TopicSettleRequest_Outcome.Descriptor instead.
 func (TopicSettleRequest_Outcome) EnumDescriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{22, 0}
+	return file_topic_service_proto_rawDescGZIP(), []int{25, 0}
 }
 
 // TopicRef names a topic and the version of its settings that the caller knows; with another the answer is dc.Conflict.
@@ -520,6 +520,186 @@ func (x *TopicStatReply) GetUsedBytes() uint64 {
 	return 0
 }
 
+type TopicChangesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Known         []*TopicBounds         `protobuf:"bytes,2,rep,name=known,proto3" json:"known,omitempty"`
+	WaitMs        uint32                 `protobuf:"varint,3,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"` // for a first change; only without it is the answer linearizable
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicChangesRequest) Reset() {
+	*x = TopicChangesRequest{}
+	mi := &file_topic_service_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicChangesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicChangesRequest) ProtoMessage() {}
+
+func (x *TopicChangesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_service_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicChangesRequest.ProtoReflect.Descriptor instead.
+func (*TopicChangesRequest) Descriptor() ([]byte, []int) {
+	return file_topic_service_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *TopicChangesRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *TopicChangesRequest) GetKnown() []*TopicBounds {
+	if x != nil {
+		return x.Known
+	}
+	return nil
+}
+
+func (x *TopicChangesRequest) GetWaitMs() uint32 {
+	if x != nil {
+		return x.WaitMs
+	}
+	return 0
+}
+
+type TopicBounds struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Topic         uint64                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	Version       uint64                 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"` // of its settings
+	Partition     uint32                 `protobuf:"varint,3,opt,name=partition,proto3" json:"partition,omitempty"`
+	FirstOffset   uint64                 `protobuf:"varint,4,opt,name=first_offset,json=firstOffset,proto3" json:"first_offset,omitempty"`
+	NextOffset    uint64                 `protobuf:"varint,5,opt,name=next_offset,json=nextOffset,proto3" json:"next_offset,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicBounds) Reset() {
+	*x = TopicBounds{}
+	mi := &file_topic_service_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicBounds) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicBounds) ProtoMessage() {}
+
+func (x *TopicBounds) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_service_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicBounds.ProtoReflect.Descriptor instead.
+func (*TopicBounds) Descriptor() ([]byte, []int) {
+	return file_topic_service_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *TopicBounds) GetTopic() uint64 {
+	if x != nil {
+		return x.Topic
+	}
+	return 0
+}
+
+func (x *TopicBounds) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *TopicBounds) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *TopicBounds) GetFirstOffset() uint64 {
+	if x != nil {
+		return x.FirstOffset
+	}
+	return 0
+}
+
+func (x *TopicBounds) GetNextOffset() uint64 {
+	if x != nil {
+		return x.NextOffset
+	}
+	return 0
+}
+
+type TopicChangesReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Topics        []uint64               `protobuf:"varint,1,rep,packed,name=topics,proto3" json:"topics,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicChangesReply) Reset() {
+	*x = TopicChangesReply{}
+	mi := &file_topic_service_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicChangesReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicChangesReply) ProtoMessage() {}
+
+func (x *TopicChangesReply) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_service_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicChangesReply.ProtoReflect.Descriptor instead.
+func (*TopicChangesReply) Descriptor() ([]byte, []int) {
+	return file_topic_service_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *TopicChangesReply) GetTopics() []uint64 {
+	if x != nil {
+		return x.Topics
+	}
+	return nil
+}
+
 type TopicPartition struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Partition     uint32                 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
@@ -538,7 +718,7 @@ type TopicPartition struct {
 
 func (x *TopicPartition) Reset() {
 	*x = TopicPartition{}
-	mi := &file_topic_service_proto_msgTypes[7]
+	mi := &file_topic_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -550,7 +730,7 @@ func (x *TopicPartition) String() string {
 func (*TopicPartition) ProtoMessage() {}
 
 func (x *TopicPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[7]
+	mi := &file_topic_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -563,7 +743,7 @@ func (x *TopicPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicPartition.ProtoReflect.Descriptor instead.
 func (*TopicPartition) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{7}
+	return file_topic_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TopicPartition) GetPartition() uint32 {
@@ -659,7 +839,7 @@ type TopicFetchRequest struct {
 
 func (x *TopicFetchRequest) Reset() {
 	*x = TopicFetchRequest{}
-	mi := &file_topic_service_proto_msgTypes[8]
+	mi := &file_topic_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -671,7 +851,7 @@ func (x *TopicFetchRequest) String() string {
 func (*TopicFetchRequest) ProtoMessage() {}
 
 func (x *TopicFetchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[8]
+	mi := &file_topic_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -684,7 +864,7 @@ func (x *TopicFetchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicFetchRequest.ProtoReflect.Descriptor instead.
 func (*TopicFetchRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{8}
+	return file_topic_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TopicFetchRequest) GetHeader() *Header {
@@ -811,7 +991,7 @@ type TopicFetchReply struct {
 
 func (x *TopicFetchReply) Reset() {
 	*x = TopicFetchReply{}
-	mi := &file_topic_service_proto_msgTypes[9]
+	mi := &file_topic_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -823,7 +1003,7 @@ func (x *TopicFetchReply) String() string {
 func (*TopicFetchReply) ProtoMessage() {}
 
 func (x *TopicFetchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[9]
+	mi := &file_topic_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -836,7 +1016,7 @@ func (x *TopicFetchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicFetchReply.ProtoReflect.Descriptor instead.
 func (*TopicFetchReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{9}
+	return file_topic_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *TopicFetchReply) GetRecords() []*command.TopicRecord {
@@ -880,7 +1060,7 @@ type TopicGroupsRequest struct {
 
 func (x *TopicGroupsRequest) Reset() {
 	*x = TopicGroupsRequest{}
-	mi := &file_topic_service_proto_msgTypes[10]
+	mi := &file_topic_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -892,7 +1072,7 @@ func (x *TopicGroupsRequest) String() string {
 func (*TopicGroupsRequest) ProtoMessage() {}
 
 func (x *TopicGroupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[10]
+	mi := &file_topic_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -905,7 +1085,7 @@ func (x *TopicGroupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGroupsRequest.ProtoReflect.Descriptor instead.
 func (*TopicGroupsRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{10}
+	return file_topic_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TopicGroupsRequest) GetHeader() *Header {
@@ -946,13 +1126,14 @@ func (x *TopicGroupsRequest) GetOnlyKafka() bool {
 type TopicGroupsReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Names         []string               `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
+	ExpiresMs     []uint64               `protobuf:"varint,50,rep,packed,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"` // for each name, from 0.14 on
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TopicGroupsReply) Reset() {
 	*x = TopicGroupsReply{}
-	mi := &file_topic_service_proto_msgTypes[11]
+	mi := &file_topic_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -964,7 +1145,7 @@ func (x *TopicGroupsReply) String() string {
 func (*TopicGroupsReply) ProtoMessage() {}
 
 func (x *TopicGroupsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[11]
+	mi := &file_topic_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -977,12 +1158,19 @@ func (x *TopicGroupsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGroupsReply.ProtoReflect.Descriptor instead.
 func (*TopicGroupsReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{11}
+	return file_topic_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TopicGroupsReply) GetNames() []string {
 	if x != nil {
 		return x.Names
+	}
+	return nil
+}
+
+func (x *TopicGroupsReply) GetExpiresMs() []uint64 {
+	if x != nil {
+		return x.ExpiresMs
 	}
 	return nil
 }
@@ -999,7 +1187,7 @@ type TopicOffsetsRequest struct {
 
 func (x *TopicOffsetsRequest) Reset() {
 	*x = TopicOffsetsRequest{}
-	mi := &file_topic_service_proto_msgTypes[12]
+	mi := &file_topic_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1011,7 +1199,7 @@ func (x *TopicOffsetsRequest) String() string {
 func (*TopicOffsetsRequest) ProtoMessage() {}
 
 func (x *TopicOffsetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[12]
+	mi := &file_topic_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1024,7 +1212,7 @@ func (x *TopicOffsetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicOffsetsRequest.ProtoReflect.Descriptor instead.
 func (*TopicOffsetsRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{12}
+	return file_topic_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TopicOffsetsRequest) GetHeader() *Header {
@@ -1058,13 +1246,14 @@ func (x *TopicOffsetsRequest) GetAsMember() bool {
 type TopicOffsetsReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Offsets       []*command.TopicOffset `protobuf:"bytes,1,rep,name=offsets,proto3" json:"offsets,omitempty"`
+	Starts        []*command.TopicOffset `protobuf:"bytes,2,rep,name=starts,proto3" json:"starts,omitempty"` // as in TopicGroup
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TopicOffsetsReply) Reset() {
 	*x = TopicOffsetsReply{}
-	mi := &file_topic_service_proto_msgTypes[13]
+	mi := &file_topic_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1076,7 +1265,7 @@ func (x *TopicOffsetsReply) String() string {
 func (*TopicOffsetsReply) ProtoMessage() {}
 
 func (x *TopicOffsetsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[13]
+	mi := &file_topic_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1089,12 +1278,19 @@ func (x *TopicOffsetsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicOffsetsReply.ProtoReflect.Descriptor instead.
 func (*TopicOffsetsReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{13}
+	return file_topic_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TopicOffsetsReply) GetOffsets() []*command.TopicOffset {
 	if x != nil {
 		return x.Offsets
+	}
+	return nil
+}
+
+func (x *TopicOffsetsReply) GetStarts() []*command.TopicOffset {
+	if x != nil {
+		return x.Starts
 	}
 	return nil
 }
@@ -1112,7 +1308,7 @@ type TopicGroupRequest struct {
 
 func (x *TopicGroupRequest) Reset() {
 	*x = TopicGroupRequest{}
-	mi := &file_topic_service_proto_msgTypes[14]
+	mi := &file_topic_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1124,7 +1320,7 @@ func (x *TopicGroupRequest) String() string {
 func (*TopicGroupRequest) ProtoMessage() {}
 
 func (x *TopicGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[14]
+	mi := &file_topic_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1137,7 +1333,7 @@ func (x *TopicGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGroupRequest.ProtoReflect.Descriptor instead.
 func (*TopicGroupRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{14}
+	return file_topic_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *TopicGroupRequest) GetHeader() *Header {
@@ -1191,7 +1387,7 @@ type TopicGroupReply struct {
 
 func (x *TopicGroupReply) Reset() {
 	*x = TopicGroupReply{}
-	mi := &file_topic_service_proto_msgTypes[15]
+	mi := &file_topic_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1203,7 +1399,7 @@ func (x *TopicGroupReply) String() string {
 func (*TopicGroupReply) ProtoMessage() {}
 
 func (x *TopicGroupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[15]
+	mi := &file_topic_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1216,7 +1412,7 @@ func (x *TopicGroupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGroupReply.ProtoReflect.Descriptor instead.
 func (*TopicGroupReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{15}
+	return file_topic_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *TopicGroupReply) GetPartitions() []*TopicStanding {
@@ -1288,7 +1484,7 @@ type TopicStanding struct {
 
 func (x *TopicStanding) Reset() {
 	*x = TopicStanding{}
-	mi := &file_topic_service_proto_msgTypes[16]
+	mi := &file_topic_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1300,7 +1496,7 @@ func (x *TopicStanding) String() string {
 func (*TopicStanding) ProtoMessage() {}
 
 func (x *TopicStanding) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[16]
+	mi := &file_topic_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1313,7 +1509,7 @@ func (x *TopicStanding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicStanding.ProtoReflect.Descriptor instead.
 func (*TopicStanding) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{16}
+	return file_topic_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *TopicStanding) GetPartition() uint32 {
@@ -1359,7 +1555,7 @@ type TopicMember struct {
 
 func (x *TopicMember) Reset() {
 	*x = TopicMember{}
-	mi := &file_topic_service_proto_msgTypes[17]
+	mi := &file_topic_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1371,7 +1567,7 @@ func (x *TopicMember) String() string {
 func (*TopicMember) ProtoMessage() {}
 
 func (x *TopicMember) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[17]
+	mi := &file_topic_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1384,7 +1580,7 @@ func (x *TopicMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicMember.ProtoReflect.Descriptor instead.
 func (*TopicMember) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{17}
+	return file_topic_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TopicMember) GetReader() uint64 {
@@ -1449,7 +1645,7 @@ type TopicLease struct {
 
 func (x *TopicLease) Reset() {
 	*x = TopicLease{}
-	mi := &file_topic_service_proto_msgTypes[18]
+	mi := &file_topic_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1461,7 +1657,7 @@ func (x *TopicLease) String() string {
 func (*TopicLease) ProtoMessage() {}
 
 func (x *TopicLease) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[18]
+	mi := &file_topic_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1474,7 +1670,7 @@ func (x *TopicLease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicLease.ProtoReflect.Descriptor instead.
 func (*TopicLease) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{18}
+	return file_topic_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TopicLease) GetPartition() uint32 {
@@ -1526,7 +1722,7 @@ type TopicTakeRequest struct {
 
 func (x *TopicTakeRequest) Reset() {
 	*x = TopicTakeRequest{}
-	mi := &file_topic_service_proto_msgTypes[19]
+	mi := &file_topic_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1538,7 +1734,7 @@ func (x *TopicTakeRequest) String() string {
 func (*TopicTakeRequest) ProtoMessage() {}
 
 func (x *TopicTakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[19]
+	mi := &file_topic_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1551,7 +1747,7 @@ func (x *TopicTakeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicTakeRequest.ProtoReflect.Descriptor instead.
 func (*TopicTakeRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{19}
+	return file_topic_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TopicTakeRequest) GetHeader() *Header {
@@ -1644,7 +1840,7 @@ type TopicTakeReply struct {
 
 func (x *TopicTakeReply) Reset() {
 	*x = TopicTakeReply{}
-	mi := &file_topic_service_proto_msgTypes[20]
+	mi := &file_topic_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1656,7 +1852,7 @@ func (x *TopicTakeReply) String() string {
 func (*TopicTakeReply) ProtoMessage() {}
 
 func (x *TopicTakeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[20]
+	mi := &file_topic_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1669,7 +1865,7 @@ func (x *TopicTakeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicTakeReply.ProtoReflect.Descriptor instead.
 func (*TopicTakeReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{20}
+	return file_topic_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *TopicTakeReply) GetMessages() []*TopicDelivered {
@@ -1712,7 +1908,7 @@ type TopicDelivered struct {
 
 func (x *TopicDelivered) Reset() {
 	*x = TopicDelivered{}
-	mi := &file_topic_service_proto_msgTypes[21]
+	mi := &file_topic_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1724,7 +1920,7 @@ func (x *TopicDelivered) String() string {
 func (*TopicDelivered) ProtoMessage() {}
 
 func (x *TopicDelivered) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[21]
+	mi := &file_topic_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1737,7 +1933,7 @@ func (x *TopicDelivered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDelivered.ProtoReflect.Descriptor instead.
 func (*TopicDelivered) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{21}
+	return file_topic_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TopicDelivered) GetId() *TopicLease {
@@ -1784,7 +1980,7 @@ type TopicSettleRequest struct {
 
 func (x *TopicSettleRequest) Reset() {
 	*x = TopicSettleRequest{}
-	mi := &file_topic_service_proto_msgTypes[22]
+	mi := &file_topic_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1796,7 +1992,7 @@ func (x *TopicSettleRequest) String() string {
 func (*TopicSettleRequest) ProtoMessage() {}
 
 func (x *TopicSettleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[22]
+	mi := &file_topic_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1809,7 +2005,7 @@ func (x *TopicSettleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSettleRequest.ProtoReflect.Descriptor instead.
 func (*TopicSettleRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{22}
+	return file_topic_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *TopicSettleRequest) GetHeader() *Header {
@@ -1876,7 +2072,7 @@ type TopicSettleReply struct {
 
 func (x *TopicSettleReply) Reset() {
 	*x = TopicSettleReply{}
-	mi := &file_topic_service_proto_msgTypes[23]
+	mi := &file_topic_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1888,7 +2084,7 @@ func (x *TopicSettleReply) String() string {
 func (*TopicSettleReply) ProtoMessage() {}
 
 func (x *TopicSettleReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[23]
+	mi := &file_topic_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1901,7 +2097,7 @@ func (x *TopicSettleReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSettleReply.ProtoReflect.Descriptor instead.
 func (*TopicSettleReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{23}
+	return file_topic_service_proto_rawDescGZIP(), []int{26}
 }
 
 type TopicWaitReply struct {
@@ -1913,7 +2109,7 @@ type TopicWaitReply struct {
 
 func (x *TopicWaitReply) Reset() {
 	*x = TopicWaitReply{}
-	mi := &file_topic_service_proto_msgTypes[24]
+	mi := &file_topic_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1925,7 +2121,7 @@ func (x *TopicWaitReply) String() string {
 func (*TopicWaitReply) ProtoMessage() {}
 
 func (x *TopicWaitReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[24]
+	mi := &file_topic_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1938,7 +2134,7 @@ func (x *TopicWaitReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicWaitReply.ProtoReflect.Descriptor instead.
 func (*TopicWaitReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{24}
+	return file_topic_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *TopicWaitReply) GetReady() bool {
@@ -1987,7 +2183,20 @@ const file_topic_service_proto_rawDesc = "" +
 	"\vshort_lease\x184 \x01(\bR\n" +
 	"shortLease\x12\x1d\n" +
 	"\n" +
-	"used_bytes\x18F \x01(\x04R\tusedBytes\"\xc2\x02\n" +
+	"used_bytes\x18F \x01(\x04R\tusedBytes\"\x7f\n" +
+	"\x13TopicChangesRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12(\n" +
+	"\x05known\x18\x02 \x03(\v2\x12.dc.v1.TopicBoundsR\x05known\x12\x17\n" +
+	"\await_ms\x18\x03 \x01(\rR\x06waitMs\"\x9f\x01\n" +
+	"\vTopicBounds\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\x04R\x05topic\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x1c\n" +
+	"\tpartition\x18\x03 \x01(\rR\tpartition\x12!\n" +
+	"\ffirst_offset\x18\x04 \x01(\x04R\vfirstOffset\x12\x1f\n" +
+	"\vnext_offset\x18\x05 \x01(\x04R\n" +
+	"nextOffset\"+\n" +
+	"\x11TopicChangesReply\x12\x16\n" +
+	"\x06topics\x18\x01 \x03(\x04R\x06topics\"\xc2\x02\n" +
 	"\x0eTopicPartition\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\rR\tpartition\x12!\n" +
 	"\ffirst_offset\x18\x02 \x01(\x04R\vfirstOffset\x12\x1f\n" +
@@ -2030,16 +2239,19 @@ const file_topic_service_proto_rawDesc = "" +
 	"\x05after\x18\x03 \x01(\tR\x05after\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\x12\x1d\n" +
 	"\n" +
-	"only_kafka\x182 \x01(\bR\tonlyKafka\"(\n" +
+	"only_kafka\x182 \x01(\bR\tonlyKafka\"G\n" +
 	"\x10TopicGroupsReply\x12\x14\n" +
-	"\x05names\x18\x01 \x03(\tR\x05names\"\x96\x01\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\x12\x1d\n" +
+	"\n" +
+	"expires_ms\x182 \x03(\x04R\texpiresMs\"\x96\x01\n" +
 	"\x13TopicOffsetsRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12%\n" +
 	"\x05topic\x18\x02 \x01(\v2\x0f.dc.v1.TopicRefR\x05topic\x12\x14\n" +
 	"\x05group\x18\x03 \x01(\tR\x05group\x12\x1b\n" +
-	"\tas_member\x18\x04 \x01(\bR\basMember\"I\n" +
+	"\tas_member\x18\x04 \x01(\bR\basMember\"}\n" +
 	"\x11TopicOffsetsReply\x124\n" +
-	"\aoffsets\x18\x01 \x03(\v2\x1a.dc.command.v1.TopicOffsetR\aoffsets\"\xa9\x01\n" +
+	"\aoffsets\x18\x01 \x03(\v2\x1a.dc.command.v1.TopicOffsetR\aoffsets\x122\n" +
+	"\x06starts\x18\x02 \x03(\v2\x1a.dc.command.v1.TopicOffsetR\x06starts\"\xa9\x01\n" +
 	"\x11TopicGroupRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12%\n" +
 	"\x05topic\x18\x02 \x01(\v2\x0f.dc.v1.TopicRefR\x05topic\x12\x14\n" +
@@ -2122,12 +2334,13 @@ const file_topic_service_proto_rawDesc = "" +
 	"\x10OUTCOME_POSTPONE\x10\a\"\x12\n" +
 	"\x10TopicSettleReply\"&\n" +
 	"\x0eTopicWaitReply\x12\x14\n" +
-	"\x05ready\x18\x01 \x01(\bR\x05ready2\xbb\x06\n" +
+	"\x05ready\x18\x01 \x01(\bR\x05ready2\xfc\x06\n" +
 	"\x06Topics\x12?\n" +
 	"\x06Change\x12\x19.dc.v1.TopicChangeRequest\x1a\x1a.dc.command.v1.TopicResult\x12A\n" +
 	"\aReceipt\x12\x1a.dc.v1.TopicReceiptRequest\x1a\x1a.dc.command.v1.TopicResult\x12?\n" +
 	"\aDeliver\x12\x1a.dc.v1.TopicDeliverRequest\x1a\x18.dc.v1.TopicDeliverReply\x126\n" +
-	"\x04Stat\x12\x17.dc.v1.TopicStatRequest\x1a\x15.dc.v1.TopicStatReply\x129\n" +
+	"\x04Stat\x12\x17.dc.v1.TopicStatRequest\x1a\x15.dc.v1.TopicStatReply\x12?\n" +
+	"\aChanges\x12\x1a.dc.v1.TopicChangesRequest\x1a\x18.dc.v1.TopicChangesReply\x129\n" +
 	"\x05Fetch\x12\x18.dc.v1.TopicFetchRequest\x1a\x16.dc.v1.TopicFetchReply\x12<\n" +
 	"\x06Follow\x12\x18.dc.v1.TopicFetchRequest\x1a\x16.dc.v1.TopicFetchReply0\x01\x12<\n" +
 	"\x06Groups\x12\x19.dc.v1.TopicGroupsRequest\x1a\x17.dc.v1.TopicGroupsReply\x12L\n" +
@@ -2151,7 +2364,7 @@ func file_topic_service_proto_rawDescGZIP() []byte {
 }
 
 var file_topic_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_topic_service_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_topic_service_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_topic_service_proto_goTypes = []any{
 	(TopicSettleRequest_Outcome)(0),    // 0: dc.v1.TopicSettleRequest.Outcome
 	(*TopicRef)(nil),                   // 1: dc.v1.TopicRef
@@ -2161,97 +2374,105 @@ var file_topic_service_proto_goTypes = []any{
 	(*TopicDeliverReply)(nil),          // 5: dc.v1.TopicDeliverReply
 	(*TopicStatRequest)(nil),           // 6: dc.v1.TopicStatRequest
 	(*TopicStatReply)(nil),             // 7: dc.v1.TopicStatReply
-	(*TopicPartition)(nil),             // 8: dc.v1.TopicPartition
-	(*TopicFetchRequest)(nil),          // 9: dc.v1.TopicFetchRequest
-	(*TopicFetchReply)(nil),            // 10: dc.v1.TopicFetchReply
-	(*TopicGroupsRequest)(nil),         // 11: dc.v1.TopicGroupsRequest
-	(*TopicGroupsReply)(nil),           // 12: dc.v1.TopicGroupsReply
-	(*TopicOffsetsRequest)(nil),        // 13: dc.v1.TopicOffsetsRequest
-	(*TopicOffsetsReply)(nil),          // 14: dc.v1.TopicOffsetsReply
-	(*TopicGroupRequest)(nil),          // 15: dc.v1.TopicGroupRequest
-	(*TopicGroupReply)(nil),            // 16: dc.v1.TopicGroupReply
-	(*TopicStanding)(nil),              // 17: dc.v1.TopicStanding
-	(*TopicMember)(nil),                // 18: dc.v1.TopicMember
-	(*TopicLease)(nil),                 // 19: dc.v1.TopicLease
-	(*TopicTakeRequest)(nil),           // 20: dc.v1.TopicTakeRequest
-	(*TopicTakeReply)(nil),             // 21: dc.v1.TopicTakeReply
-	(*TopicDelivered)(nil),             // 22: dc.v1.TopicDelivered
-	(*TopicSettleRequest)(nil),         // 23: dc.v1.TopicSettleRequest
-	(*TopicSettleReply)(nil),           // 24: dc.v1.TopicSettleReply
-	(*TopicWaitReply)(nil),             // 25: dc.v1.TopicWaitReply
-	(*Header)(nil),                     // 26: dc.v1.Header
-	(*command.TopicCommand)(nil),       // 27: dc.command.v1.TopicCommand
-	(*command.TopicTicket)(nil),        // 28: dc.command.v1.TopicTicket
-	(*command.TopicDeliver)(nil),       // 29: dc.command.v1.TopicDeliver
-	(*command.TopicCursor)(nil),        // 30: dc.command.v1.TopicCursor
-	(*command.TopicState)(nil),         // 31: dc.command.v1.TopicState
-	(*command.TopicGroupSettings)(nil), // 32: dc.command.v1.TopicGroupSettings
-	(*command.TopicRecord)(nil),        // 33: dc.command.v1.TopicRecord
-	(*command.TopicOffset)(nil),        // 34: dc.command.v1.TopicOffset
-	(*command.TopicResult)(nil),        // 35: dc.command.v1.TopicResult
+	(*TopicChangesRequest)(nil),        // 8: dc.v1.TopicChangesRequest
+	(*TopicBounds)(nil),                // 9: dc.v1.TopicBounds
+	(*TopicChangesReply)(nil),          // 10: dc.v1.TopicChangesReply
+	(*TopicPartition)(nil),             // 11: dc.v1.TopicPartition
+	(*TopicFetchRequest)(nil),          // 12: dc.v1.TopicFetchRequest
+	(*TopicFetchReply)(nil),            // 13: dc.v1.TopicFetchReply
+	(*TopicGroupsRequest)(nil),         // 14: dc.v1.TopicGroupsRequest
+	(*TopicGroupsReply)(nil),           // 15: dc.v1.TopicGroupsReply
+	(*TopicOffsetsRequest)(nil),        // 16: dc.v1.TopicOffsetsRequest
+	(*TopicOffsetsReply)(nil),          // 17: dc.v1.TopicOffsetsReply
+	(*TopicGroupRequest)(nil),          // 18: dc.v1.TopicGroupRequest
+	(*TopicGroupReply)(nil),            // 19: dc.v1.TopicGroupReply
+	(*TopicStanding)(nil),              // 20: dc.v1.TopicStanding
+	(*TopicMember)(nil),                // 21: dc.v1.TopicMember
+	(*TopicLease)(nil),                 // 22: dc.v1.TopicLease
+	(*TopicTakeRequest)(nil),           // 23: dc.v1.TopicTakeRequest
+	(*TopicTakeReply)(nil),             // 24: dc.v1.TopicTakeReply
+	(*TopicDelivered)(nil),             // 25: dc.v1.TopicDelivered
+	(*TopicSettleRequest)(nil),         // 26: dc.v1.TopicSettleRequest
+	(*TopicSettleReply)(nil),           // 27: dc.v1.TopicSettleReply
+	(*TopicWaitReply)(nil),             // 28: dc.v1.TopicWaitReply
+	(*Header)(nil),                     // 29: dc.v1.Header
+	(*command.TopicCommand)(nil),       // 30: dc.command.v1.TopicCommand
+	(*command.TopicTicket)(nil),        // 31: dc.command.v1.TopicTicket
+	(*command.TopicDeliver)(nil),       // 32: dc.command.v1.TopicDeliver
+	(*command.TopicCursor)(nil),        // 33: dc.command.v1.TopicCursor
+	(*command.TopicState)(nil),         // 34: dc.command.v1.TopicState
+	(*command.TopicGroupSettings)(nil), // 35: dc.command.v1.TopicGroupSettings
+	(*command.TopicRecord)(nil),        // 36: dc.command.v1.TopicRecord
+	(*command.TopicOffset)(nil),        // 37: dc.command.v1.TopicOffset
+	(*command.TopicResult)(nil),        // 38: dc.command.v1.TopicResult
 }
 var file_topic_service_proto_depIdxs = []int32{
-	26, // 0: dc.v1.TopicChangeRequest.header:type_name -> dc.v1.Header
-	27, // 1: dc.v1.TopicChangeRequest.command:type_name -> dc.command.v1.TopicCommand
-	26, // 2: dc.v1.TopicReceiptRequest.header:type_name -> dc.v1.Header
-	28, // 3: dc.v1.TopicReceiptRequest.from:type_name -> dc.command.v1.TopicTicket
-	26, // 4: dc.v1.TopicDeliverRequest.header:type_name -> dc.v1.Header
-	29, // 5: dc.v1.TopicDeliverRequest.parcels:type_name -> dc.command.v1.TopicDeliver
-	26, // 6: dc.v1.TopicStatRequest.header:type_name -> dc.v1.Header
-	30, // 7: dc.v1.TopicStatRequest.await:type_name -> dc.command.v1.TopicCursor
-	31, // 8: dc.v1.TopicStatReply.state:type_name -> dc.command.v1.TopicState
-	8,  // 9: dc.v1.TopicStatReply.partitions:type_name -> dc.v1.TopicPartition
-	32, // 10: dc.v1.TopicStatReply.group:type_name -> dc.command.v1.TopicGroupSettings
-	26, // 11: dc.v1.TopicFetchRequest.header:type_name -> dc.v1.Header
-	1,  // 12: dc.v1.TopicFetchRequest.topic:type_name -> dc.v1.TopicRef
-	33, // 13: dc.v1.TopicFetchReply.records:type_name -> dc.command.v1.TopicRecord
-	26, // 14: dc.v1.TopicGroupsRequest.header:type_name -> dc.v1.Header
-	26, // 15: dc.v1.TopicOffsetsRequest.header:type_name -> dc.v1.Header
-	1,  // 16: dc.v1.TopicOffsetsRequest.topic:type_name -> dc.v1.TopicRef
-	34, // 17: dc.v1.TopicOffsetsReply.offsets:type_name -> dc.command.v1.TopicOffset
-	26, // 18: dc.v1.TopicGroupRequest.header:type_name -> dc.v1.Header
-	1,  // 19: dc.v1.TopicGroupRequest.topic:type_name -> dc.v1.TopicRef
-	17, // 20: dc.v1.TopicGroupReply.partitions:type_name -> dc.v1.TopicStanding
-	18, // 21: dc.v1.TopicGroupReply.members:type_name -> dc.v1.TopicMember
-	26, // 22: dc.v1.TopicTakeRequest.header:type_name -> dc.v1.Header
-	1,  // 23: dc.v1.TopicTakeRequest.topic:type_name -> dc.v1.TopicRef
-	19, // 24: dc.v1.TopicTakeRequest.ack:type_name -> dc.v1.TopicLease
-	22, // 25: dc.v1.TopicTakeReply.messages:type_name -> dc.v1.TopicDelivered
-	19, // 26: dc.v1.TopicDelivered.id:type_name -> dc.v1.TopicLease
-	26, // 27: dc.v1.TopicSettleRequest.header:type_name -> dc.v1.Header
-	19, // 28: dc.v1.TopicSettleRequest.ids:type_name -> dc.v1.TopicLease
-	0,  // 29: dc.v1.TopicSettleRequest.outcome:type_name -> dc.v1.TopicSettleRequest.Outcome
-	2,  // 30: dc.v1.Topics.Change:input_type -> dc.v1.TopicChangeRequest
-	3,  // 31: dc.v1.Topics.Receipt:input_type -> dc.v1.TopicReceiptRequest
-	4,  // 32: dc.v1.Topics.Deliver:input_type -> dc.v1.TopicDeliverRequest
-	6,  // 33: dc.v1.Topics.Stat:input_type -> dc.v1.TopicStatRequest
-	9,  // 34: dc.v1.Topics.Fetch:input_type -> dc.v1.TopicFetchRequest
-	9,  // 35: dc.v1.Topics.Follow:input_type -> dc.v1.TopicFetchRequest
-	11, // 36: dc.v1.Topics.Groups:input_type -> dc.v1.TopicGroupsRequest
-	15, // 37: dc.v1.Topics.GroupSettings:input_type -> dc.v1.TopicGroupRequest
-	15, // 38: dc.v1.Topics.GroupStat:input_type -> dc.v1.TopicGroupRequest
-	13, // 39: dc.v1.Topics.Offsets:input_type -> dc.v1.TopicOffsetsRequest
-	20, // 40: dc.v1.Topics.Take:input_type -> dc.v1.TopicTakeRequest
-	23, // 41: dc.v1.Topics.Settle:input_type -> dc.v1.TopicSettleRequest
-	15, // 42: dc.v1.Topics.Wait:input_type -> dc.v1.TopicGroupRequest
-	35, // 43: dc.v1.Topics.Change:output_type -> dc.command.v1.TopicResult
-	35, // 44: dc.v1.Topics.Receipt:output_type -> dc.command.v1.TopicResult
-	5,  // 45: dc.v1.Topics.Deliver:output_type -> dc.v1.TopicDeliverReply
-	7,  // 46: dc.v1.Topics.Stat:output_type -> dc.v1.TopicStatReply
-	10, // 47: dc.v1.Topics.Fetch:output_type -> dc.v1.TopicFetchReply
-	10, // 48: dc.v1.Topics.Follow:output_type -> dc.v1.TopicFetchReply
-	12, // 49: dc.v1.Topics.Groups:output_type -> dc.v1.TopicGroupsReply
-	32, // 50: dc.v1.Topics.GroupSettings:output_type -> dc.command.v1.TopicGroupSettings
-	16, // 51: dc.v1.Topics.GroupStat:output_type -> dc.v1.TopicGroupReply
-	14, // 52: dc.v1.Topics.Offsets:output_type -> dc.v1.TopicOffsetsReply
-	21, // 53: dc.v1.Topics.Take:output_type -> dc.v1.TopicTakeReply
-	24, // 54: dc.v1.Topics.Settle:output_type -> dc.v1.TopicSettleReply
-	25, // 55: dc.v1.Topics.Wait:output_type -> dc.v1.TopicWaitReply
-	43, // [43:56] is the sub-list for method output_type
-	30, // [30:43] is the sub-list for method input_type
-	30, // [30:30] is the sub-list for extension type_name
-	30, // [30:30] is the sub-list for extension extendee
-	0,  // [0:30] is the sub-list for field type_name
+	29, // 0: dc.v1.TopicChangeRequest.header:type_name -> dc.v1.Header
+	30, // 1: dc.v1.TopicChangeRequest.command:type_name -> dc.command.v1.TopicCommand
+	29, // 2: dc.v1.TopicReceiptRequest.header:type_name -> dc.v1.Header
+	31, // 3: dc.v1.TopicReceiptRequest.from:type_name -> dc.command.v1.TopicTicket
+	29, // 4: dc.v1.TopicDeliverRequest.header:type_name -> dc.v1.Header
+	32, // 5: dc.v1.TopicDeliverRequest.parcels:type_name -> dc.command.v1.TopicDeliver
+	29, // 6: dc.v1.TopicStatRequest.header:type_name -> dc.v1.Header
+	33, // 7: dc.v1.TopicStatRequest.await:type_name -> dc.command.v1.TopicCursor
+	34, // 8: dc.v1.TopicStatReply.state:type_name -> dc.command.v1.TopicState
+	11, // 9: dc.v1.TopicStatReply.partitions:type_name -> dc.v1.TopicPartition
+	35, // 10: dc.v1.TopicStatReply.group:type_name -> dc.command.v1.TopicGroupSettings
+	29, // 11: dc.v1.TopicChangesRequest.header:type_name -> dc.v1.Header
+	9,  // 12: dc.v1.TopicChangesRequest.known:type_name -> dc.v1.TopicBounds
+	29, // 13: dc.v1.TopicFetchRequest.header:type_name -> dc.v1.Header
+	1,  // 14: dc.v1.TopicFetchRequest.topic:type_name -> dc.v1.TopicRef
+	36, // 15: dc.v1.TopicFetchReply.records:type_name -> dc.command.v1.TopicRecord
+	29, // 16: dc.v1.TopicGroupsRequest.header:type_name -> dc.v1.Header
+	29, // 17: dc.v1.TopicOffsetsRequest.header:type_name -> dc.v1.Header
+	1,  // 18: dc.v1.TopicOffsetsRequest.topic:type_name -> dc.v1.TopicRef
+	37, // 19: dc.v1.TopicOffsetsReply.offsets:type_name -> dc.command.v1.TopicOffset
+	37, // 20: dc.v1.TopicOffsetsReply.starts:type_name -> dc.command.v1.TopicOffset
+	29, // 21: dc.v1.TopicGroupRequest.header:type_name -> dc.v1.Header
+	1,  // 22: dc.v1.TopicGroupRequest.topic:type_name -> dc.v1.TopicRef
+	20, // 23: dc.v1.TopicGroupReply.partitions:type_name -> dc.v1.TopicStanding
+	21, // 24: dc.v1.TopicGroupReply.members:type_name -> dc.v1.TopicMember
+	29, // 25: dc.v1.TopicTakeRequest.header:type_name -> dc.v1.Header
+	1,  // 26: dc.v1.TopicTakeRequest.topic:type_name -> dc.v1.TopicRef
+	22, // 27: dc.v1.TopicTakeRequest.ack:type_name -> dc.v1.TopicLease
+	25, // 28: dc.v1.TopicTakeReply.messages:type_name -> dc.v1.TopicDelivered
+	22, // 29: dc.v1.TopicDelivered.id:type_name -> dc.v1.TopicLease
+	29, // 30: dc.v1.TopicSettleRequest.header:type_name -> dc.v1.Header
+	22, // 31: dc.v1.TopicSettleRequest.ids:type_name -> dc.v1.TopicLease
+	0,  // 32: dc.v1.TopicSettleRequest.outcome:type_name -> dc.v1.TopicSettleRequest.Outcome
+	2,  // 33: dc.v1.Topics.Change:input_type -> dc.v1.TopicChangeRequest
+	3,  // 34: dc.v1.Topics.Receipt:input_type -> dc.v1.TopicReceiptRequest
+	4,  // 35: dc.v1.Topics.Deliver:input_type -> dc.v1.TopicDeliverRequest
+	6,  // 36: dc.v1.Topics.Stat:input_type -> dc.v1.TopicStatRequest
+	8,  // 37: dc.v1.Topics.Changes:input_type -> dc.v1.TopicChangesRequest
+	12, // 38: dc.v1.Topics.Fetch:input_type -> dc.v1.TopicFetchRequest
+	12, // 39: dc.v1.Topics.Follow:input_type -> dc.v1.TopicFetchRequest
+	14, // 40: dc.v1.Topics.Groups:input_type -> dc.v1.TopicGroupsRequest
+	18, // 41: dc.v1.Topics.GroupSettings:input_type -> dc.v1.TopicGroupRequest
+	18, // 42: dc.v1.Topics.GroupStat:input_type -> dc.v1.TopicGroupRequest
+	16, // 43: dc.v1.Topics.Offsets:input_type -> dc.v1.TopicOffsetsRequest
+	23, // 44: dc.v1.Topics.Take:input_type -> dc.v1.TopicTakeRequest
+	26, // 45: dc.v1.Topics.Settle:input_type -> dc.v1.TopicSettleRequest
+	18, // 46: dc.v1.Topics.Wait:input_type -> dc.v1.TopicGroupRequest
+	38, // 47: dc.v1.Topics.Change:output_type -> dc.command.v1.TopicResult
+	38, // 48: dc.v1.Topics.Receipt:output_type -> dc.command.v1.TopicResult
+	5,  // 49: dc.v1.Topics.Deliver:output_type -> dc.v1.TopicDeliverReply
+	7,  // 50: dc.v1.Topics.Stat:output_type -> dc.v1.TopicStatReply
+	10, // 51: dc.v1.Topics.Changes:output_type -> dc.v1.TopicChangesReply
+	13, // 52: dc.v1.Topics.Fetch:output_type -> dc.v1.TopicFetchReply
+	13, // 53: dc.v1.Topics.Follow:output_type -> dc.v1.TopicFetchReply
+	15, // 54: dc.v1.Topics.Groups:output_type -> dc.v1.TopicGroupsReply
+	35, // 55: dc.v1.Topics.GroupSettings:output_type -> dc.command.v1.TopicGroupSettings
+	19, // 56: dc.v1.Topics.GroupStat:output_type -> dc.v1.TopicGroupReply
+	17, // 57: dc.v1.Topics.Offsets:output_type -> dc.v1.TopicOffsetsReply
+	24, // 58: dc.v1.Topics.Take:output_type -> dc.v1.TopicTakeReply
+	27, // 59: dc.v1.Topics.Settle:output_type -> dc.v1.TopicSettleReply
+	28, // 60: dc.v1.Topics.Wait:output_type -> dc.v1.TopicWaitReply
+	47, // [47:61] is the sub-list for method output_type
+	33, // [33:47] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_topic_service_proto_init() }
@@ -2260,7 +2481,7 @@ func file_topic_service_proto_init() {
 		return
 	}
 	file_header_proto_init()
-	file_topic_service_proto_msgTypes[8].OneofWrappers = []any{
+	file_topic_service_proto_msgTypes[11].OneofWrappers = []any{
 		(*TopicFetchRequest_Offset)(nil),
 		(*TopicFetchRequest_Byte)(nil),
 		(*TopicFetchRequest_TimeMs)(nil),
@@ -2271,7 +2492,7 @@ func file_topic_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_topic_service_proto_rawDesc), len(file_topic_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   25,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

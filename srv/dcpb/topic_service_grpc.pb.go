@@ -26,6 +26,7 @@ const (
 	Topics_Receipt_FullMethodName       = "/dc.v1.Topics/Receipt"
 	Topics_Deliver_FullMethodName       = "/dc.v1.Topics/Deliver"
 	Topics_Stat_FullMethodName          = "/dc.v1.Topics/Stat"
+	Topics_Changes_FullMethodName       = "/dc.v1.Topics/Changes"
 	Topics_Fetch_FullMethodName         = "/dc.v1.Topics/Fetch"
 	Topics_Follow_FullMethodName        = "/dc.v1.Topics/Follow"
 	Topics_Groups_FullMethodName        = "/dc.v1.Topics/Groups"
@@ -48,6 +49,8 @@ type TopicsClient interface {
 	// Deliver is for the leaders of other topic groups.
 	Deliver(ctx context.Context, in *TopicDeliverRequest, opts ...grpc.CallOption) (*TopicDeliverReply, error)
 	Stat(ctx context.Context, in *TopicStatRequest, opts ...grpc.CallOption) (*TopicStatReply, error)
+	// Changes tells a daemon which of many topics are no longer as it knows them. It needs the format of 0.14.
+	Changes(ctx context.Context, in *TopicChangesRequest, opts ...grpc.CallOption) (*TopicChangesReply, error)
 	Fetch(ctx context.Context, in *TopicFetchRequest, opts ...grpc.CallOption) (*TopicFetchReply, error)
 	// Follow sends what Fetch from an offset would, and goes on. A reply without records is a sign of life.
 	Follow(ctx context.Context, in *TopicFetchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TopicFetchReply], error)
@@ -105,6 +108,16 @@ func (c *topicsClient) Stat(ctx context.Context, in *TopicStatRequest, opts ...g
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TopicStatReply)
 	err := c.cc.Invoke(ctx, Topics_Stat_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *topicsClient) Changes(ctx context.Context, in *TopicChangesRequest, opts ...grpc.CallOption) (*TopicChangesReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TopicChangesReply)
+	err := c.cc.Invoke(ctx, Topics_Changes_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -230,6 +243,8 @@ type TopicsServer interface {
 	// Deliver is for the leaders of other topic groups.
 	Deliver(context.Context, *TopicDeliverRequest) (*TopicDeliverReply, error)
 	Stat(context.Context, *TopicStatRequest) (*TopicStatReply, error)
+	// Changes tells a daemon which of many topics are no longer as it knows them. It needs the format of 0.14.
+	Changes(context.Context, *TopicChangesRequest) (*TopicChangesReply, error)
 	Fetch(context.Context, *TopicFetchRequest) (*TopicFetchReply, error)
 	// Follow sends what Fetch from an offset would, and goes on. A reply without records is a sign of life.
 	Follow(*TopicFetchRequest, grpc.ServerStreamingServer[TopicFetchReply]) error
@@ -264,6 +279,9 @@ func (UnimplementedTopicsServer) Deliver(context.Context, *TopicDeliverRequest) 
 }
 func (UnimplementedTopicsServer) Stat(context.Context, *TopicStatRequest) (*TopicStatReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Stat not implemented")
+}
+func (UnimplementedTopicsServer) Changes(context.Context, *TopicChangesRequest) (*TopicChangesReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Changes not implemented")
 }
 func (UnimplementedTopicsServer) Fetch(context.Context, *TopicFetchRequest) (*TopicFetchReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Fetch not implemented")
@@ -381,6 +399,24 @@ func _Topics_Stat_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(TopicsServer).Stat(ctx, req.(*TopicStatRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Topics_Changes_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TopicChangesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TopicsServer).Changes(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Topics_Changes_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TopicsServer).Changes(ctx, req.(*TopicChangesRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -555,6 +591,10 @@ var Topics_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Stat",
 			Handler:    _Topics_Stat_Handler,
+		},
+		{
+			MethodName: "Changes",
+			Handler:    _Topics_Changes_Handler,
 		},
 		{
 			MethodName: "Fetch",

@@ -79,6 +79,9 @@ func (c *compaction) plan(rd storage.Reader, part *topic.Partition) time.Duratio
 	if wait != never && part.Clean.Bytes() >= cheapBytes {
 		earliest := wait
 		wait += compactAtLeastEvery
+		if within := c.set.CompactWithinMs; within > 0 {
+			wait = min(wait, earliest+time.Duration(within-min(within, 2*age))*time.Millisecond)
+		}
 		for enough := range head.Records(rd, topic.AtByte(head.First.Byte+part.Clean.Bytes())) {
 			wait = min(wait, max(earliest, c.until(enough.TimeMs+age)))
 			break
@@ -174,7 +177,8 @@ func (c *compaction) step(ctx context.Context, step *command.TopicCompact) (*com
 // readers to learn that its key is gone.
 func (c *compaction) survivors(r topic.Record) ([]byte, error) {
 	b := batch.Builder{Head: batch.Head{Framing: r.Framing}}
-	tombstonesGo := r.TimeMs < c.ago(c.set.CompactMs+uint64(dc.TopicTombstoneAge.Milliseconds()))
+	tombstoneMs := max(c.set.TombstoneMs, uint64(dc.TopicTombstoneAge.Milliseconds()))
+	tombstonesGo := r.TimeMs < c.ago(c.set.CompactMs+tombstoneMs)
 	err := batch.Each(r.Batch, r.Offset, func(m *message.Message) bool {
 		if !m.HasKey() || c.latest[sumOf(m.Key)] <= m.Offset && (!m.Deletes() || !tombstonesGo) {
 			b.Skip(m.Offset - r.Offset - b.Span)

@@ -26,7 +26,7 @@ func (s *Service) Groups(ctx context.Context, r *dcpb.TopicGroupsRequest) (*dcpb
 			if len(out.Names) == int(min(r.Limit, dc.MaxScanPage)) {
 				break
 			}
-			out.Names = append(out.Names, name)
+			out.Names, out.ExpiresMs = append(out.Names, name), append(out.ExpiresMs, g.Settings.GetExpiresMs())
 		}
 		return nil
 	})

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/message"
 	"missingos/srv/dc/policy"
 	"missingos/srv/dcpb"
 	"missingos/srv/guard"
@@ -51,6 +52,7 @@ func (s *Service) Guard() guard.Table {
 		dcpb.Topics_Settle_FullMethodName: inTopicRow(s, (*access).settle),
 
 		dcpb.Topics_Deliver_FullMethodName: {Class: guard.Members},
+		dcpb.Topics_Changes_FullMethodName: {Class: guard.Members},
 	}
 }
 
@@ -170,6 +172,9 @@ func (s *Service) checkChange(ctx context.Context, c *guard.Call, r *dcpb.TopicC
 	if commit := r.Command.GetCommit(); commit != nil { // it goes to the groups of its partitions
 		return a.useGroup(commit.Name, dc.VerbWrite, dc.MayWrite)
 	}
+	if r.Command.GetTrim() != nil { // so does this
+		return a.own()
+	}
 	if r.Command.GetPublish() == nil && c.Group != a.home { // another group would keep settings of its own
 		return dc.Errorf(dc.Denied, "", a.name, "only its home, group %s, takes that command", a.home)
 	}
@@ -192,6 +197,8 @@ func (s *Service) checkChange(ctx context.Context, c *guard.Call, r *dcpb.TopicC
 		return a.putGroup(ctx, op.PutGroup)
 	case *command.TopicCommand_DropGroup:
 		return a.dropGroup(op.DropGroup)
+	case *command.TopicCommand_ExpireGroup:
+		return a.dropGroup(op.ExpireGroup)
 	case *command.TopicCommand_Seek:
 		return a.useGroup(op.Seek.GetName(), dc.VerbWrite, dc.MayWrite)
 	}
@@ -259,6 +266,9 @@ func (a *access) checkBatch(part *command.TopicPart) error {
 	flags, err := batch.Inspect(part.Batch)
 	if err == nil && flags != 0 {
 		err = a.s.cfg.Formats.Check(dc.Format013)
+	}
+	if err == nil && flags&message.Unrestricted != 0 {
+		err = a.s.cfg.Formats.Check(dc.Format014)
 	}
 	return err
 }

@@ -18,6 +18,10 @@ func (s *Service) Offsets(ctx context.Context, r *dcpb.TopicOffsetsRequest) (*dc
 		if err = topic.CheckVersion(st.Settings, r.Topic.GetVersion()); err == nil {
 			out.Offsets, err = topic.Offsets(rd, r.Topic.GetId(), r.Group)
 		}
+		if err == nil {
+			g, _ := topic.Group(rd, r.Topic.GetId(), r.Group) // it has just been read
+			out.Starts = g.Starts
+		}
 		return err
 	})
 }
@@ -42,4 +46,30 @@ func (s *Service) Coordinate(ctx context.Context, g dc.GroupID) (epoch uint64, o
 	}
 	result, err := t.decide(ctx, &command.TopicCommand{Op: &command.TopicCommand_Coordinate{Coordinate: true}})
 	return result.GetCoordinatorEpoch(), t.over, err
+}
+
+// Members returns the members that earlier coordinators have saved, if this node leads g.
+func (s *Service) Members(ctx context.Context, g dc.GroupID) (all []*command.KafkaMember, err error) {
+	t := s.leaders.Of(g)
+	if t == nil {
+		return nil, notLeading(g)
+	}
+	err = t.replica.View(ctx, func(rd storage.Reader) error {
+		all = topic.Members(rd)
+		return nil
+	})
+	return all, err
+}
+
+// SaveMembers replicates a change of the members, if this node leads g. It needs the format of 0.14.
+func (s *Service) SaveMembers(ctx context.Context, g dc.GroupID, c *command.TopicSaveMembers) error {
+	t := s.leaders.Of(g)
+	if t == nil {
+		return notLeading(g)
+	}
+	if err := s.cfg.Formats.Check(dc.Format014); err != nil {
+		return err
+	}
+	_, err := t.decide(ctx, &command.TopicCommand{Op: &command.TopicCommand_SaveMembers{SaveMembers: c}})
+	return err
 }

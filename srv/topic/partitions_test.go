@@ -108,7 +108,7 @@ func TestARefusedRunLeavesNothingAndKeepsItsSequenceNumber(t *testing.T) {
 			return err
 		}
 		w.ok(try(0, large...))
-		w.refused(try(5, append(large, message.Message{Value: []byte("a\nb")})...), dc.Invalid)
+		w.refused(try(5, append(large, message.Message{Value: make([]byte, 2*dc.MiB)})...), dc.TooLarge)
 		w.set(func(s *client.TopicSettings) { s.Key = ".id" })
 		w.refused(try(5, message.Message{Value: []byte("{}")}), dc.Invalid)
 		w.ok(try(5, message.Message{Value: []byte(`{"id":7}`)}))

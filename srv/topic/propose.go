@@ -69,13 +69,15 @@ func footprintOf(c *command.TopicCommand) (dirs, ends []shortlease.Key) {
 		return whole, whole
 	case *command.TopicCommand_DropGroup:
 		return []shortlease.Key{{Table: c.Topic, Name: op.DropGroup}}, nil
+	case *command.TopicCommand_ExpireGroup:
+		return []shortlease.Key{{Table: c.Topic, Name: op.ExpireGroup}}, nil
 	case *command.TopicCommand_PutGroup:
 		if !op.PutGroup.Create {
 			dirs = []shortlease.Key{{Table: c.Topic, Name: op.PutGroup.Name}}
 		}
 		return dirs, nil
 	case *command.TopicCommand_Seek, *command.TopicCommand_Delivered, *command.TopicCommand_Sweep,
-		*command.TopicCommand_Commit, *command.TopicCommand_Coordinate:
+		*command.TopicCommand_Commit, *command.TopicCommand_Coordinate, *command.TopicCommand_SaveMembers:
 		return nil, nil
 	}
 	return nil, whole

@@ -134,3 +134,38 @@ func (p plot) trim(ctx context.Context) (again time.Duration, err error) {
 	_, err = p.decide(ctx, &command.TopicCommand{Topic: p.topic, Op: &command.TopicCommand_Trim{Trim: c}})
 	return 0, err
 }
+
+// deleteBefore has a partition begin at the offset that a client asks for; dc.Range if that is beyond its end. It takes
+// a command for each of the partition's two logs, and may be repeated.
+func (t *term) deleteBefore(ctx context.Context, id uint64, asked *command.TopicTrim) error {
+	if asked.GetLog() != 0 || len(asked.GetMark()) > 0 || asked.GetFirst() == 0 {
+		return dc.Errorf(dc.Denied, "", "", "a client can trim a partition only to an offset")
+	}
+	if err := t.cfg.Formats.Check(dc.Format014); err != nil {
+		return err
+	}
+	for {
+		var c *command.TopicTrim
+		err := t.replica.View(ctx, inTopic(id, func(rd storage.Reader, st *command.TopicState) error {
+			p := topic.ReadPartition(rd, id, asked.Partition)
+			if asked.First > p.Next() {
+				return dc.Errorf(dc.Range, "", "", "partition %d ends at offset %d", asked.Partition, p.Next())
+			}
+			l := p.Oldest()
+			if to := l.Find(rd, topic.AtOffset(asked.First)); to.Messages > l.First.Messages || asked.First > p.First {
+				c = &command.TopicTrim{
+					Partition: asked.Partition, First: asked.First, Log: l.ID, Mark: to.Encode(),
+					SettingsVersion: st.Settings.Version,
+				}
+			}
+			return nil
+		}))
+		if err != nil || c == nil {
+			return err
+		}
+		_, err = t.decide(ctx, &command.TopicCommand{Topic: id, Op: &command.TopicCommand_Trim{Trim: c}})
+		if err != nil && !errors.Is(err, dc.Conflict) {
+			return err
+		}
+	}
+}

@@ -153,9 +153,16 @@ func (s *Service) Change(ctx context.Context, r *dcpb.TopicChangeRequest) (*comm
 		err = s.cfg.Formats.Check(dc.Format013)
 	case *command.TopicCommand_PutGroup:
 		err = checkGroupName(op.PutGroup.Name)
+	case *command.TopicCommand_ExpireGroup:
+		err = s.checkBroker(r.Header)
+	case *command.TopicCommand_Trim:
+		return &command.TopicResult{}, t.deleteBefore(ctx, c.Topic, op.Trim)
 	case *command.TopicCommand_Set, *command.TopicCommand_Drop, *command.TopicCommand_DropGroup, *command.TopicCommand_Seek:
 	default:
 		err = dc.Errorf(dc.Denied, "", "", "%T is not a command for clients", op)
+	}
+	if err == nil && (c.GetCommit().GetMembership() != 0 || c.GetPutGroup().GetSettings().GetExpiresMs() != 0) {
+		err = s.cfg.Formats.Check(dc.Format014)
 	}
 	if err != nil {
 		return nil, err

@@ -13,7 +13,9 @@ import (
 )
 
 func init() {
-	rows := map[string]workerAccess{dcpb.Topics_Deliver_FullMethodName: closed}
+	rows := map[string]workerAccess{
+		dcpb.Topics_Deliver_FullMethodName: closed, dcpb.Topics_Changes_FullMethodName: closed,
+	}
 	everyMethod(rows, asUser, "dc.v1.Topics", "Change", "Receipt", "Stat", "Fetch", "Follow", "Groups", "GroupSettings",
 		"GroupStat", "Offsets", "Take", "Settle", "Wait")
 	workerSuites["topics"] = workerSuite{rows: rows, run: func(t *testing.T, w *workerWorld) {

@@ -91,10 +91,6 @@ func TestMessages(t *testing.T) {
 		must(t, os.WriteFile(c.path("topics/lines/log"), []byte("one\n\n"), 0))
 		c.ask(t, "topics/lines/.dc/produce",
 			`{"value":"two","key":"k","headers":{"h":"v"},"timestamp":"2001-09-09T01:46:40Z"}`)
-		err := cl.ProduceSync(soon(t), &kgo.Record{Topic: "lines", Value: []byte("a\nb")}).FirstErr()
-		if !errors.Is(err, kerr.InvalidRecord) {
-			t.Errorf("a newline: got %v", err)
-		}
 		for i, acks := range []kgo.Acks{kgo.AllISRAcks(), kgo.LeaderAck(), kgo.NoAck()} {
 			producer := c.client(t, kgo.RequiredAcks(acks), kgo.DisableIdempotentWrite())
 			must(t, producer.ProduceSync(soon(t), &kgo.Record{Topic: "lines", Value: fmt.Append(nil, i)}).FirstErr())
@@ -174,6 +170,19 @@ func TestMessages(t *testing.T) {
 		err := c.client(t).ProduceSync(soon(t), &kgo.Record{Topic: "times"}).FirstErr()
 		if !errors.Is(err, kerr.TopicAuthorizationFailed) {
 			t.Errorf("producing: got %v", err)
+		}
+		must(t, os.Chmod(c.path("topics/times"), 0o777))
+		deleted, err := (&kmsg.DeleteRecordsRequest{Topics: []kmsg.DeleteRecordsRequestTopic{
+			{Topic: "times", Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Offset: -1}}},
+		}}).RequestWith(soon(t), c.client(t))
+		must(t, err)
+		altered, err := (&kmsg.AlterConfigsRequest{Resources: []kmsg.AlterConfigsRequestResource{
+			{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "times"},
+		}}).RequestWith(soon(t), c.client(t))
+		must(t, err)
+		if want := kerr.TopicAuthorizationFailed.Code; deleted.Topics[0].Partitions[0].ErrorCode != want ||
+			altered.Resources[0].ErrorCode != want {
+			t.Errorf("only the owner may delete records and change configs: got %+v and %+v", deleted, altered)
 		}
 	})
 }

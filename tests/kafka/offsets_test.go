@@ -198,7 +198,6 @@ func groupRefusals(t *testing.T, c *cluster) {
 	m.send()
 	s := newSpeaker(t, m.cl, "refusals", m.name)
 	s.want(newSpeaker(t, m.cl, "a/b", m.name).join(), kerr.InvalidGroupID)
-	s.want(s.join(func(r *kmsg.JoinGroupRequest) { r.InstanceID = new("static") }), kerr.UnsupportedVersion)
 	s.want(s.commit(groupPartitions, 0, ""), kerr.UnknownTopicOrPartition)
 	s.want(s.commit(0, 0, strings.Repeat("x", 4097)), kerr.OffsetMetadataTooLarge)
 	found, err := (&kmsg.FindCoordinatorRequest{CoordinatorKey: "t", CoordinatorType: 1}).RequestWith(soon(t), m.cl)

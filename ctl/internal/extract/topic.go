@@ -164,10 +164,15 @@ func (t *topicCopy) addPartition(
 	}
 	ahead = slices.DeleteFunc(ahead, func(o *command.TopicOffset) bool { return o.Partition != n || o.Offset < 0 })
 	slices.SortFunc(ahead, func(a, b *command.TopicOffset) int { return cmp.Compare(a.Offset, b.Offset) })
-	var count uint64
+	var count, deleted uint64
 	for _, log := range []*topic.Log{&p.Clean, &p.Head} {
 		for r := range log.Records(segments, func(topic.Mark) bool { return false }) {
-			err := t.addBatch(ctx, &command.TopicPart{Partition: n, Batch: r.Batch}, r.Offset, func(m *message.Message) {
+			part := &command.TopicPart{Partition: n, Batch: r.Batch}
+			err := t.addBatch(ctx, part, r.Offset, func(m *message.Message) bool {
+				if m.Offset < p.First {
+					deleted++
+					return false
+				}
 				for ; len(ahead) > 0 && uint64(ahead[0].Offset) <= m.Offset; ahead = ahead[1:] {
 					ahead[0].Offset = int64(count)
 				}
@@ -176,6 +181,7 @@ func (t *topicCopy) addPartition(
 				if m.UsesLogTime() && r.Framing != message.JSON {
 					m.TimestampMs = int64(r.TimeMs)
 				}
+				return true
 			})
 			if err != nil {
 				return err
@@ -186,7 +192,7 @@ func (t *topicCopy) addPartition(
 	for _, o := range ahead {
 		o.Offset = int64(count)
 	}
-	if t.renumbered = t.renumbered || count != p.Next(); count != p.Messages() {
+	if t.renumbered = t.renumbered || count != p.Next(); count+deleted != p.Messages() {
 		return t.inconsistent("partition %d has %d of its %d messages", n, count, p.Messages())
 	}
 	return nil
@@ -199,7 +205,7 @@ func (t *topicCopy) addWaiting(ctx context.Context) error {
 			if part.DelayMs > 0 {
 				part.DueMs = max(part.DueMs, uint64(t.backup.Time.UnixMilli())+part.DelayMs)
 			}
-			if err := t.addBatch(ctx, part, 0, func(*message.Message) {}); err != nil {
+			if err := t.addBatch(ctx, part, 0, func(*message.Message) bool { return true }); err != nil {
 				return err
 			}
 		}
@@ -207,9 +213,9 @@ func (t *topicCopy) addWaiting(ctx context.Context) error {
 	return t.send(ctx)
 }
 
-// addBatch passes each message of a part to change, and then on to the daemon.
+// addBatch passes each message of a part to change, and then on to the daemon if that returns true.
 func (t *topicCopy) addBatch(
-	ctx context.Context, part *command.TopicPart, offset uint64, change func(*message.Message),
+	ctx context.Context, part *command.TopicPart, offset uint64, change func(*message.Message) bool,
 ) (err error) {
 	malformed := batch.Each(part.Batch, offset, func(m *message.Message) bool {
 		u := t.unsent
@@ -218,7 +224,9 @@ func (t *topicCopy) addBatch(
 			err = t.send(ctx)
 			t.unsent.Partition, t.unsent.DueMs = part.Partition, int64(part.DueMs)
 		}
-		change(m)
+		if !change(m) {
+			return err == nil
+		}
 		encoded := batch.AppendMessage(nil, m)
 		t.unsent.Messages, t.unsentSize = append(t.unsent.Messages, encoded), t.unsentSize+len(encoded)
 		t.result.Count, t.result.Bytes = t.result.Count+1, t.result.Bytes+int64(len(m.Value))

@@ -18,6 +18,9 @@ const (
 	HeaderList                      // a JSON object of strings cannot hold the headers; see [NeedsList]
 	ZeroTimestamp                   // a TimestampMs of 0 is meant as a time
 	NoTimestamp                     // the publisher said that there is none, so the log's time does not stand in
+	// Unrestricted marks a record that the mount would refuse: its value has a newline, or its key or headers are
+	// large. Only their sum is limited. It needs the format of 0.14.
+	Unrestricted
 )
 
 // HasKey tells whether the message has a key, which may be empty.

@@ -50,7 +50,15 @@ func (f Framing) Append(dst []byte, m *Message) []byte {
 	case JSON:
 		return AppendFields(append(dst, '{'), m)
 	}
-	return append(append(dst, m.Value...), '\n')
+	return append(append(dst, m.line()...), '\n')
+}
+
+// line returns the value as one line. A last newline is left out, and each other one becomes a backslash and an n.
+func (m *Message) line() []byte {
+	if m.Flags&Unrestricted == 0 {
+		return m.Value
+	}
+	return bytes.ReplaceAll(bytes.TrimSuffix(m.Value, []byte{'\n'}), []byte{'\n'}, []byte(`\n`))
 }
 
 // Size is how many bytes Append appends.
@@ -61,7 +69,7 @@ func (f Framing) Size(m *Message) int {
 	case JSON:
 		return len(f.Append(nil, m))
 	}
-	return len(m.Value) + 1
+	return len(m.line()) + 1
 }
 
 // Cut gives the content of the frame that data begins with, and the bytes that the frame takes: 0 if it is not complete. dc.TooLarge as soon as it is

@@ -31,15 +31,23 @@ type Header struct {
 	Null        bool // it has no value, not even an empty one; needs the flag HeaderList
 }
 
+// maxUnrestrictedBytes is as much as the three parts of any other message can have together.
+const maxUnrestrictedBytes = dc.MaxKeyBytes + dc.MaxTopicHeaderBytes + dc.MaxValueBytes
+
 // Check refuses a message that is beyond a limit (dc.TooLarge) or cannot stand in a file of framing f (dc.Invalid).
 func (m *Message) Check(f Framing) error {
 	headerBytes := 0
 	for _, h := range m.Headers {
 		headerBytes += len(h.Name) + len(h.Value) + 2
 	}
+	size := len(m.Key) + headerBytes + len(m.Value)
 	switch {
+	case m.Flags&Unrestricted != 0 && size > maxUnrestrictedBytes:
+		return tooLarge(size)
 	case len(m.Value) > dc.MaxValueBytes:
 		return tooLarge(len(m.Value))
+	case m.Flags&Unrestricted != 0 && m.Priority == 0:
+		return nil
 	case len(m.Key) > dc.MaxKeyBytes:
 		return dc.Errorf(dc.TooLarge, "", "", "key of %d bytes exceeds the limit of %d (MaxKeyBytes)", len(m.Key), dc.MaxKeyBytes)
 	case headerBytes > dc.MaxTopicHeaderBytes:

@@ -18,11 +18,6 @@ const (
 	copies    = 3     // that a group has, in a cluster of that many members
 )
 
-// newSettings are those of a new topic. Kafka's values can contain any byte, which the framing line does not allow.
-func newSettings() client.TopicSettings {
-	return client.TopicSettings{Partitions: 1, Framing: message.Length}
-}
-
 // create makes a topic, and removes it again if its settings fail.
 func (c *conn) create(ctx context.Context, name string, wanted client.TopicSettings) error {
 	if wanted.Partitions > 1 { // making their groups can take seconds, in which no client must see a single partition
@@ -33,13 +28,16 @@ func (c *conn) create(ctx context.Context, name string, wanted client.TopicSetti
 			return err
 		}
 	}
+	if !c.finalized() { // the framing line cannot take a value with a newline yet
+		wanted.Framing = message.Length
+	}
 	d, err := c.cfg.Topics.Create(ctx, name, topicMode)
 	if err != nil {
 		return err
 	}
 	err = c.cfg.Topics.Set(ctx, d, func(s *client.TopicSettings) error {
 		s.Partitions, s.Framing, s.Compact = max(s.Partitions, wanted.Partitions), wanted.Framing, wanted.Compact
-		s.Retention, s.RetentionBytes = wanted.Retention, wanted.RetentionBytes
+		s.Retention, s.RetentionBytes, s.Kafka = wanted.Retention, wanted.RetentionBytes, wanted.Kafka
 		s.SegmentBytes = cmp.Or(wanted.SegmentBytes, s.SegmentBytes)
 		return nil
 	})
@@ -68,9 +66,29 @@ func (c *conn) createTopics(ctx context.Context, r *kmsg.CreateTopicsRequest) km
 		err := c.createTopic(ctx, &r.Topics[i], r.ValidateOnly)
 		response.Topics[i] = kmsg.CreateTopicsResponseTopic{
 			Topic: r.Topics[i].Topic, ErrorCode: code(err), ErrorMessage: errorMessage(err),
+			NumPartitions: -1, ReplicationFactor: -1,
+		}
+		if err == nil {
+			describeCreated(&r.Topics[i], &response.Topics[i])
 		}
 	})
 	return response
+}
+
+func describeCreated(t *kmsg.CreateTopicsRequestTopic, out *kmsg.CreateTopicsResponseTopic) {
+	out.NumPartitions, out.ReplicationFactor = max(1, t.NumPartitions), copies
+	for _, config := range configsOfNew(t).describe() {
+		out.Configs = append(out.Configs,
+			kmsg.CreateTopicsResponseTopicConfig{Name: config.Name, Value: config.Value, Source: int8(config.Source)})
+	}
+}
+
+func configsOfNew(t *kmsg.CreateTopicsRequestTopic) configs {
+	wanted := configs{}
+	for _, config := range t.Configs {
+		wanted.set(config.Name, config.Value)
+	}
+	return wanted
 }
 
 func (c *conn) createTopic(ctx context.Context, t *kmsg.CreateTopicsRequestTopic, validateOnly bool) error {
@@ -84,8 +102,8 @@ func (c *conn) createTopic(ctx context.Context, t *kmsg.CreateTopicsRequestTopic
 	if t.ReplicationFactor != -1 && (t.ReplicationFactor < 1 || t.ReplicationFactor > copies) {
 		return refuse(kerr.InvalidReplicationFactor, "topics have %d copies; ask for that many, fewer, or -1", copies)
 	}
-	settings, err := settingsOf(t.Configs, int(partitions))
-	if err != nil {
+	settings := client.TopicSettings{Partitions: int(partitions)}
+	if err := c.configure(&settings, configsOfNew(t)); err != nil {
 		return err
 	}
 	if !validateOnly {

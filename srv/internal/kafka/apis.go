@@ -34,29 +34,34 @@ func apis() map[kmsg.Key]api {
 		kmsg.SASLAuthenticate: {newest: 2, handle: handler((*conn).saslAuthenticate), open: true},
 
 		// Topics.
-		kmsg.Metadata:         {newest: 8, handle: handler((*conn).metadata)},
-		kmsg.CreateTopics:     {newest: 4, handle: handler((*conn).createTopics)},
-		kmsg.CreatePartitions: {newest: 1, handle: handler((*conn).createPartitions)},
-		kmsg.DeleteTopics:     {newest: 3, handle: handler((*conn).deleteTopics)},
+		kmsg.Metadata:         {newest: 10, handle: handler((*conn).metadata)},
+		kmsg.CreateTopics:     {newest: 5, handle: handler((*conn).createTopics)},
+		kmsg.CreatePartitions: {newest: 2, handle: handler((*conn).createPartitions)},
+		kmsg.DeleteTopics:     {newest: 4, handle: handler((*conn).deleteTopics)},
 		kmsg.DescribeConfigs:  {newest: 2, handle: handler((*conn).describeConfigs)},
+		kmsg.AlterConfigs:     {newest: 2, handle: handler((*conn).alterConfigs)},
+
+		kmsg.IncrementalAlterConfigs: {newest: 1, handle: handler((*conn).incrementalAlterConfigs)},
 
 		// Messages. Produce must stay below version 9: see countPartitions.
-		kmsg.Produce:        {newest: 8, handle: handler((*conn).produce)},
-		kmsg.InitProducerID: {newest: 1, handle: handler((*conn).initProducerID)},
+		kmsg.Produce:        {newest: 8, handle: handler((*conn).produce), waits: produceWait},
+		kmsg.InitProducerID: {newest: 4, handle: handler((*conn).initProducerID)},
 		kmsg.Fetch:          {newest: 11, handle: handler((*conn).fetch), waits: dc.MaxKafkaFetchWait},
 		kmsg.ListOffsets:    {newest: 5, handle: handler((*conn).listOffsets)},
+		kmsg.DeleteRecords:  {newest: 2, handle: handler((*conn).deleteRecords)},
 
 		// Consumer groups.
-		kmsg.FindCoordinator: {newest: 2, handle: handler((*conn).findCoordinator)},
-		kmsg.JoinGroup:       {newest: 5, handle: handler((*conn).joinGroup), waits: dc.MaxKafkaRebalanceTimeout},
-		kmsg.SyncGroup:       {newest: 3, handle: handler((*conn).syncGroup), waits: dc.MaxKafkaRebalanceTimeout},
-		kmsg.Heartbeat:       {newest: 3, handle: handler((*conn).heartbeat)},
-		kmsg.LeaveGroup:      {newest: 3, handle: handler((*conn).leaveGroup)},
-		kmsg.OffsetCommit:    {newest: 7, handle: handler((*conn).offsetCommit)},
-		kmsg.OffsetFetch:     {newest: 5, handle: handler((*conn).offsetFetch)},
-		kmsg.ListGroups:      {newest: 2, handle: handler((*conn).listGroups)},
-		kmsg.DescribeGroups:  {newest: 4, handle: handler((*conn).describeGroups)},
-		kmsg.DeleteGroups:    {newest: 1, handle: handler((*conn).deleteGroups)},
+		kmsg.FindCoordinator: {newest: 3, handle: handler((*conn).findCoordinator)},
+		kmsg.JoinGroup:       {newest: 6, handle: handler((*conn).joinGroup), waits: dc.MaxKafkaRebalanceTimeout},
+		kmsg.SyncGroup:       {newest: 4, handle: handler((*conn).syncGroup), waits: dc.MaxKafkaRebalanceTimeout},
+		kmsg.Heartbeat:       {newest: 4, handle: handler((*conn).heartbeat)},
+		kmsg.LeaveGroup:      {newest: 4, handle: handler((*conn).leaveGroup)},
+		kmsg.OffsetCommit:    {newest: 8, handle: handler((*conn).offsetCommit)},
+		kmsg.OffsetFetch:     {newest: 7, handle: handler((*conn).offsetFetch)},
+		kmsg.ListGroups:      {newest: 4, handle: handler((*conn).listGroups)},
+		kmsg.DescribeGroups:  {newest: 5, handle: handler((*conn).describeGroups)},
+		kmsg.DeleteGroups:    {newest: 2, handle: handler((*conn).deleteGroups)},
+		kmsg.OffsetDelete:    {newest: 0, handle: handler((*conn).offsetDelete)},
 	}
 }
 

@@ -21,6 +21,7 @@ type reading map[string]*readTopic
 type readTopic struct {
 	d      client.Descriptor
 	bounds map[uint32]client.Bounds // of the partitions that the request names
+	asked  time.Time                // for the bounds; zero if they must be asked for
 }
 
 func (r reading) add(topic string, partition int32) *readTopic {
@@ -40,6 +41,10 @@ func (c *conn) findBounds(ctx context.Context, r reading) {
 	var running errgroup.Group
 	running.SetLimit(callsAtOnce)
 	for name, t := range r {
+		if !t.asked.IsZero() {
+			continue
+		}
+		t.asked = time.Now()
 		running.Go(func() (err error) {
 			if t.d.ID == 0 { // a request stays with its topic, even if another one gets the name
 				t.d, err = c.topic(ctx, name)

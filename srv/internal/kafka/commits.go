@@ -18,6 +18,7 @@ import (
 
 func (c *conn) offsetCommit(ctx context.Context, r *kmsg.OffsetCommitRequest) kmsg.Response {
 	co, who, refused := c.coordinatorOf(ctx, r.Group, r.MemberID)
+	who.Instance = text(r.InstanceID)
 	response := kmsg.NewPtrOffsetCommitResponse()
 	response.Topics = make([]kmsg.OffsetCommitResponseTopic, len(r.Topics))
 	forEach(len(r.Topics), func(i int) {
@@ -28,7 +29,7 @@ func (c *conn) offsetCommit(ctx context.Context, r *kmsg.OffsetCommitRequest) km
 			serial, err = co.Commit(who, r.Generation, t.Topic)
 		}
 		if err == nil {
-			partitions, err = c.commitTopic(ctx, who.Group, co.stamp(serial), t)
+			partitions, err = c.commitTopic(ctx, co, who.Group, serial, t)
 		}
 		answer := &response.Topics[i]
 		answer.Topic = t.Topic
@@ -53,7 +54,7 @@ func checkCommit(p kmsg.OffsetCommitRequestTopicPartition, partitions uint32) er
 
 // commitTopic stores the offsets that pass checkCommit, and returns how many partitions the topic has.
 func (c *conn) commitTopic(
-	ctx context.Context, group string, stamp *command.TopicStamp, t *kmsg.OffsetCommitRequestTopic,
+	ctx context.Context, co *coordinator, group string, serial uint64, t *kmsg.OffsetCommitRequestTopic,
 ) (partitions uint32, _ error) {
 	d, err := c.topic(ctx, t.Topic)
 	if err != nil {
@@ -67,7 +68,11 @@ func (c *conn) commitTopic(
 			}
 		}
 	}
-	return c.cfg.Topics.Commit(ctx, d, group, stamp, slices.Collect(maps.Values(offsets)))
+	err = c.withRoom(ctx, co, d, func() (err error) {
+		partitions, err = c.cfg.Topics.Commit(ctx, d, group, co.stamp(serial), slices.Collect(maps.Values(offsets)))
+		return err
+	})
+	return partitions, err
 }
 
 func (c *conn) offsetFetch(ctx context.Context, r *kmsg.OffsetFetchRequest) kmsg.Response {
@@ -76,18 +81,20 @@ func (c *conn) offsetFetch(ctx context.Context, r *kmsg.OffsetFetchRequest) kmsg
 		asked[t.Topic] = append(asked[t.Topic], t.Partitions...)
 	}
 	var found map[string][]*command.TopicOffset
-	_, _, err := c.coordinatorOf(ctx, r.Group, "")
+	co, _, err := c.coordinatorOf(ctx, r.Group, "")
 	switch {
 	case err != nil:
 	case r.Topics == nil && r.Version >= 2:
 		found, err = c.allOffsets(ctx, r.Group)
 		for name, offsets := range found {
 			for _, o := range offsets {
-				asked[name] = append(asked[name], int32(o.Partition))
+				if o.Offset != noOffset {
+					asked[name] = append(asked[name], int32(o.Partition))
+				}
 			}
 		}
 	default:
-		found, err = c.offsetsIn(ctx, r.Group, slices.Collect(maps.Keys(asked)))
+		found, err = c.offsetsIn(ctx, r.Group, slices.Collect(maps.Keys(asked)), co)
 	}
 	response := kmsg.NewPtrOffsetFetchResponse()
 	if response.ErrorCode = groupCode(err); err != nil && r.Version >= 2 {
@@ -111,14 +118,18 @@ func (c *conn) offsetFetch(ctx context.Context, r *kmsg.OffsetFetchRequest) kmsg
 }
 
 // offsetsIn returns a group's offsets in those of the topics that have the group, apart from the topics in which the
-// call fails with one of the kinds to skip.
+// call fails with one of the kinds to skip. With a coordinator it adds where that one's members have started.
 func (c *conn) offsetsIn(
-	ctx context.Context, group string, topics []string, skip ...dc.Kind,
+	ctx context.Context, group string, topics []string, co *coordinator, skip ...dc.Kind,
 ) (map[string][]*command.TopicOffset, error) {
 	var mu sync.Mutex
 	found := map[string][]*command.TopicOffset{}
 	_, err := c.inTopics(ctx, topics, func(ctx context.Context, d client.Descriptor) error {
-		offsets, err := c.cfg.Topics.Offsets(ctx, d, group)
+		var epoch uint64
+		if co != nil && co.Reads(group, d.Name) {
+			epoch = co.epoch
+		}
+		offsets, err := c.cfg.Topics.OffsetsOrStarts(ctx, d, group, epoch)
 		if slices.ContainsFunc(skip, func(kind dc.Kind) bool { return errors.Is(err, kind) }) {
 			return nil
 		}
@@ -141,5 +152,5 @@ func (c *conn) allOffsets(ctx context.Context, group string) (map[string][]*comm
 	if err != nil {
 		return nil, err
 	}
-	return c.offsetsIn(ctx, group, topics, dc.Denied, dc.Busy)
+	return c.offsetsIn(ctx, group, topics, nil, dc.Denied, dc.Busy)
 }

@@ -2,7 +2,6 @@ package kafka
 
 import (
 	"cmp"
-	"context"
 	"maps"
 	"math"
 	"slices"
@@ -24,109 +23,183 @@ const compactionLag = time.Minute
 var harmless = []string{
 	"compression.type", "segment.ms", "segment.jitter.ms", "segment.index.bytes", "index.interval.bytes",
 	"min.cleanable.dirty.ratio", "flush.ms", "flush.messages", "file.delete.delay.ms", "preallocate",
-	"unclean.leader.election.enable",
+	"unclean.leader.election.enable", "message.format.version", "message.downconversion.enable",
+	"compression.gzip.level", "compression.lz4.level", "compression.zstd.level",
+	"leader.replication.throttled.replicas", "follower.replication.throttled.replicas",
+	"local.retention.ms", "local.retention.bytes", "remote.log.copy.disable", "remote.log.delete.on.disable",
 }
 
-// upperBounds are the configs that hold here if their value is at most this.
-var upperBounds = map[string]int64{
-	"min.insync.replicas": 2,
-	"max.message.bytes":   dc.MaxValueBytes + 12, // Kafka's default
-	"delete.retention.ms": (24 * time.Hour).Milliseconds(),
+const (
+	maxMessageBytes = dc.MaxValueBytes + 12 // Kafka's default
+	maxConfigBytes  = 256                   // of a value
+	unbounded       = "9223372036854775807"
+)
+
+// fixed are the configs that can have only one value here.
+var fixed = configs{
+	"message.timestamp.type": "CreateTime", "remote.storage.enable": "false",
+	"message.timestamp.difference.max.ms": unbounded,
+	"message.timestamp.before.max.ms":     unbounded,
+	"message.timestamp.after.max.ms":      unbounded,
 }
 
-// settingsOf translates the configs of a new topic.
-func settingsOf(configs []kmsg.CreateTopicsRequestTopicConfig, partitions int) (client.TopicSettings, error) {
-	s, lag, policies := newSettings(), compactionLag, []string{"delete"}
-	s.Partitions = partitions
-	for _, config := range configs {
-		name, value := config.Name, strings.TrimSpace(text(config.Value))
-		n, err := strconv.ParseInt(value, 10, 64)
-		millis := time.Duration(min(n, dc.MaxTopicRetention.Milliseconds())) * time.Millisecond
-		bound, bounded := upperBounds[name]
-		valid := err == nil && n >= 0
-		switch {
-		case config.Value == nil, slices.Contains(harmless, name):
-			valid = true
-		case bounded:
-			valid = valid && n <= bound
-		case (name == "retention.ms" || name == "retention.bytes") && n == -1:
-			valid = true
-		case name == "retention.ms":
-			s.Retention = max(millis, time.Millisecond)
-		case name == "retention.bytes":
-			s.RetentionBytes = uint64(min(max(n, 1), math.MaxInt64/dc.MaxTopicPartitions)) * uint64(partitions)
-		case name == "min.compaction.lag.ms":
-			lag = max(millis, compactionLag)
-		case name == "segment.bytes":
-			s.SegmentBytes = uint64(min(max(n, dc.MiB), dc.TopicSegmentBytes))
-		case name == "message.timestamp.type":
-			valid = value == "CreateTime"
-		case name == "cleanup.policy":
-			policies = strings.Split(strings.ReplaceAll(value, " ", ""), ",")
-			valid = !slices.ContainsFunc(policies, func(p string) bool { return p != "delete" && p != "compact" })
-		default:
-			return s, refuse(kerr.InvalidConfig, "the config %.80s is not supported", name)
-		}
-		if !valid {
-			return s, refuse(kerr.InvalidConfig, "%s=%.80s is not supported", name, value)
-		}
+// configs are a topic's, by Kafka's names. One that is missing has its default.
+type configs map[string]string
+
+// set takes nil for the default.
+func (cs configs) set(name string, value *string) {
+	if value == nil {
+		delete(cs, name)
+	} else {
+		cs[name] = strings.TrimSpace(*value)
 	}
-	if slices.Contains(policies, "compact") {
-		s.Compact = lag
+}
+
+func splitList(value string) []string { return strings.Split(strings.ReplaceAll(value, " ", ""), ",") }
+
+func (cs configs) policies() []string { return splitList(cmp.Or(cs["cleanup.policy"], "delete")) }
+
+func (cs configs) hasPolicy(name string) bool { return slices.Contains(cs.policies(), name) }
+
+// settings translates configs.
+func (cs configs) settings(partitions int) (client.TopicSettings, error) {
+	s := client.TopicSettings{Partitions: partitions, Compact: compactionLag, SegmentBytes: dc.TopicSegmentBytes}
+	for _, name := range slices.Sorted(maps.Keys(cs)) {
+		if err := applyConfig(&s, name, cs[name]); err != nil {
+			return s, err
+		}
+		s.Kafka.Configs += name + "=" + cs[name] + "\n"
 	}
-	if !slices.Contains(policies, "delete") {
+	if !cs.hasPolicy("compact") {
+		s.Compact = 0
+	}
+	if !cs.hasPolicy("delete") {
 		s.Retention, s.RetentionBytes = 0, 0
 	}
 	return s, nil
 }
 
-// configsOf returns a topic's settings by Kafka's names.
-func configsOf(s client.TopicSettings) map[string]string {
-	number := func(n int64) string { return strconv.FormatInt(n, 10) }
-	configs := map[string]string{
-		"cleanup.policy": "delete", "message.timestamp.type": "CreateTime",
+func applyConfig(s *client.TopicSettings, name, value string) error {
+	n, err := strconv.ParseInt(value, 10, 64)
+	millis := time.Duration(min(n, dc.MaxTopicRetention.Milliseconds())) * time.Millisecond
+	valid, wanted := err == nil && n >= 0, "a number that is not negative"
+	switch {
+	case len(value) > maxConfigBytes || strings.ContainsFunc(value, func(r rune) bool { return r < ' ' || r > '~' }):
+		valid, wanted = false, "up to "+number(maxConfigBytes)+" printable characters"
+	case slices.Contains(harmless, name), (name == "retention.ms" || name == "retention.bytes") && n == -1:
+		valid = true
+	case fixed[name] != "":
+		valid, wanted = strings.EqualFold(value, fixed[name]), fixed[name]
+	case name == "min.insync.replicas":
+		valid, wanted = valid && n <= 2, "1 or 2"
+	case name == "max.message.bytes":
+		valid, wanted = valid && n <= maxMessageBytes, "a number up to "+number(maxMessageBytes)
+		s.Kafka.MaxBatchBytes = uint64(max(n, 1))
+	case name == "retention.ms":
+		s.Retention = max(millis, time.Millisecond)
+	case name == "retention.bytes":
+		s.RetentionBytes = uint64(min(max(n, 1), math.MaxInt64/dc.MaxTopicPartitions)) * uint64(s.Partitions)
+	case name == "min.compaction.lag.ms":
+		s.Compact = max(millis, compactionLag)
+	case name == "max.compaction.lag.ms":
+		s.Kafka.CompactWithin = max(millis, time.Millisecond)
+	case name == "delete.retention.ms":
+		s.Kafka.TombstoneAge = millis
+	case name == "segment.bytes":
+		s.SegmentBytes = uint64(min(max(n, dc.MiB), dc.TopicSegmentBytes))
+	case name == "cleanup.policy":
+		valid = !slices.ContainsFunc(splitList(value), func(p string) bool { return p != "delete" && p != "compact" })
+		wanted = "delete, compact or both"
+	default:
+		return refuse(kerr.InvalidConfig, "the config %.80s is not supported", name)
+	}
+	if !valid {
+		return refuse(kerr.InvalidConfig, "%s=%.80s is not supported; it must be %s", name, value, wanted)
+	}
+	return nil
+}
+
+func number(n int64) string { return strconv.FormatInt(n, 10) }
+
+// configsOf returns the settings that .dc/ctl can change too, by Kafka's names.
+func configsOf(s client.TopicSettings) configs {
+	cs := configs{
+		"cleanup.policy":        "delete",
 		"retention.ms":          number(cmp.Or(s.Retention.Milliseconds(), -1)),
 		"retention.bytes":       number(cmp.Or(int64(s.RetentionBytes)/int64(s.Partitions), -1)),
 		"min.compaction.lag.ms": number(s.Compact.Milliseconds()),
-		"segment.bytes":         number(int64(s.SegmentBytes)),
+		"segment.bytes":         number(int64(cmp.Or(s.SegmentBytes, dc.TopicSegmentBytes))),
 	}
 	switch {
 	case s.Compact > 0 && (s.Retention > 0 || s.RetentionBytes > 0):
-		configs["cleanup.policy"] = "compact,delete"
+		cs["cleanup.policy"] = "compact,delete"
 	case s.Compact > 0:
-		configs["cleanup.policy"] = "compact"
+		cs["cleanup.policy"] = "compact"
 	}
-	for name, bound := range upperBounds {
-		configs[name] = number(bound)
-	}
-	return configs
+	return cs
 }
 
-func (c *conn) describeConfigs(ctx context.Context, r *kmsg.DescribeConfigsRequest) kmsg.Response {
-	response := kmsg.NewPtrDescribeConfigsResponse()
-	if len(r.Resources) > dc.MaxKafkaPartitions {
-		c.closing = refuse(kerr.InvalidRequest, "more than %d resources (MaxKafkaPartitions)", dc.MaxKafkaPartitions)
-		return nil
+// statedConfigs returns the configs in the words of the client that has set them, so that a tool which compares them
+// with its own finds no difference. What has been changed in .dc/ctl since then takes their place.
+func statedConfigs(s client.TopicSettings) configs {
+	stated := configs{}
+	for line := range strings.Lines(s.Kafka.Configs) {
+		name, value, _ := strings.Cut(line, "=")
+		stated.set(name, &value)
 	}
-	response.Resources = make([]kmsg.DescribeConfigsResponseResource, len(r.Resources))
-	forEach(len(r.Resources), func(i int) {
-		asked, out := &r.Resources[i], &response.Resources[i]
-		out.ResourceType, out.ResourceName = asked.ResourceType, asked.ResourceName
-		if asked.ResourceType != kmsg.ConfigResourceTypeTopic { // a broker has none
-			return
+	actual := configsOf(s)
+	// The policy comes first, because it decides which of the others have an effect.
+	for _, name := range slices.Sorted(maps.Keys(actual)) {
+		implied, _ := stated.settings(s.Partitions) // they were checked when they were set
+		if configsOf(implied)[name] != actual[name] {
+			stated[name] = actual[name]
 		}
-		st, err := c.stat(ctx, asked.ResourceName)
-		if out.ErrorCode, out.ErrorMessage = code(err), errorMessage(err); err != nil {
-			return
+	}
+	return stated
+}
+
+// describe adds the defaults.
+func (cs configs) describe() (described []kmsg.DescribeConfigsResponseResourceConfig) {
+	all := configsOf(client.TopicSettings{Partitions: 1})
+	all["min.insync.replicas"], all["max.message.bytes"] = "2", number(maxMessageBytes)
+	all["delete.retention.ms"], all["max.compaction.lag.ms"] = number(dc.TopicTombstoneAge.Milliseconds()), unbounded
+	maps.Copy(all, fixed)
+	maps.Copy(all, cs)
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		config := kmsg.DescribeConfigsResponseResourceConfig{
+			Name: name, Value: new(all[name]), Source: kmsg.ConfigSourceDynamicTopicConfig,
 		}
-		configs := configsOf(st.Settings)
-		for _, name := range slices.Sorted(maps.Keys(configs)) {
-			if len(asked.ConfigNames) == 0 || slices.Contains(asked.ConfigNames, name) {
-				out.Configs = append(out.Configs, kmsg.DescribeConfigsResponseResourceConfig{
-					Name: name, Value: new(configs[name]), ReadOnly: true, Source: kmsg.ConfigSourceDynamicTopicConfig,
-				})
-			}
+		if _, stated := cs[name]; !stated {
+			config.IsDefault, config.Source = true, kmsg.ConfigSourceDefaultConfig
 		}
-	})
-	return response
+		described = append(described, config)
+	}
+	return described
+}
+
+// configure replaces the configs of a topic.
+func (s *Server) configure(set *client.TopicSettings, wanted configs) error {
+	next, err := wanted.settings(set.Partitions)
+	if err != nil {
+		return err
+	}
+	if err := s.cfg.Formats.Check(dc.Format014); err != nil {
+		if next.Kafka.TombstoneAge > dc.TopicTombstoneAge || next.Kafka.CompactWithin > 0 {
+			return refuse(kerr.InvalidConfig, "max.compaction.lag.ms, or delete.retention.ms above a day: %v", err)
+		}
+		next.Kafka = client.KafkaSettings{}
+	}
+	// .dc/ctl allows values that a config cannot give. They stay unless their config changes.
+	before, _ := statedConfigs(*set).settings(set.Partitions)
+	if next.Compact != before.Compact {
+		set.Compact = next.Compact
+	}
+	if next.SegmentBytes != before.SegmentBytes {
+		set.SegmentBytes = next.SegmentBytes
+	}
+	if next.RetentionBytes != before.RetentionBytes {
+		set.RetentionBytes = next.RetentionBytes
+	}
+	set.Retention, set.Kafka = next.Retention, next.Kafka
+	return nil
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -28,8 +29,9 @@ type conn struct {
 	sasl     saslState
 	clientID string // of the present request
 	// closing, if a handler sets it, is why the connection ends after the response.
-	closing error
-	fetched int64 // what the present response holds of fetchMemory
+	closing   error
+	fetched   int64   // what the present response holds of fetchMemory
+	lastFetch reading // see [fetching.reuse]
 	// release returns the present request's memory early, for a handler that will wait long and needs it no more.
 	release func()
 
@@ -39,6 +41,9 @@ type conn struct {
 
 // decodedPerByte is about how much memory kmsg takes for each byte of a request that consists of empty items.
 const decodedPerByte = 32
+
+// transferBytes is how much of a request or a response must pass within dc.KafkaTransferTimeout.
+const transferBytes = 4 * dc.MiB
 
 func (s *Server) serveConn(ctx context.Context, nc net.Conn, coordinators *coordinators) {
 	defer nc.Close()
@@ -77,7 +82,7 @@ func (c *conn) serveRequest(ctx context.Context) error {
 	}
 	c.release = func() {}
 	if size > dc.MaxKafkaLoginBytes { // smaller ones, such as heartbeats, never wait
-		waiting, cancel := context.WithTimeout(ctx, dc.KafkaTransferTimeout/2)
+		waiting, cancel := context.WithTimeout(ctx, dc.KafkaIdleTimeout)
 		defer cancel()
 		if c.memory.Acquire(waiting, weight) != nil {
 			return errors.New("other requests have used up their memory (MaxKafkaRequestMemory)")
@@ -86,17 +91,26 @@ func (c *conn) serveRequest(ctx context.Context) error {
 		defer c.release()
 	}
 	frame := make([]byte, size)
-	if _, err := io.ReadFull(c.in, frame); err != nil {
-		return fmt.Errorf("the request is cut off: %w", err)
+	for part := range slices.Chunk(frame, transferBytes) {
+		if c.caller != nil {
+			_ = c.nc.SetReadDeadline(time.Now().Add(dc.KafkaTransferTimeout))
+		}
+		if _, err := io.ReadFull(c.in, part); err != nil {
+			return fmt.Errorf("the request is cut off: %w", err)
+		}
 	}
 	response, err := c.answer(ctx, frame)
 	if err != nil || response == nil {
 		return err
 	}
 	binary.BigEndian.PutUint32(response, uint32(len(response)-4))
-	_ = c.nc.SetWriteDeadline(time.Now().Add(dc.KafkaTransferTimeout))
-	_, err = c.nc.Write(response)
-	return err
+	for part := range slices.Chunk(response, transferBytes) {
+		_ = c.nc.SetWriteDeadline(time.Now().Add(dc.KafkaTransferTimeout))
+		if _, err := c.nc.Write(part); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // readSize returns the size of the next request, and the memory that it will take.
@@ -113,7 +127,7 @@ func (c *conn) readSize() (size, weight int64, _ error) {
 	case c.caller == nil:
 		limit, name = dc.MaxKafkaLoginBytes, "MaxKafkaLoginBytes"
 	case kmsg.Key(binary.BigEndian.Uint16(head[4:])) == kmsg.Produce:
-		limit, name, weight = dc.MaxKafkaProduceBytes, "MaxKafkaProduceBytes", 2*size
+		limit, name, weight = dc.MaxKafkaBurstBytes, "MaxKafkaBurstBytes", size+min(size, dc.MaxKafkaProduceBytes)
 	}
 	if size > limit {
 		return 0, 0, fmt.Errorf("a request of %d bytes exceeds the limit of %d (%s)", size, limit, name)
@@ -204,4 +218,12 @@ func text(s *string) string {
 		return ""
 	}
 	return *s
+}
+
+// nullable is the inverse of text.
+func nullable(s string) *string {
+	if s == "" {
+		return nil
+	}
+	return &s
 }

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -24,6 +25,7 @@ import (
 type wire struct {
 	net.Conn
 	log     bytes.Buffer
+	server  *Server
 	revoked bool
 	done    chan struct{}
 }
@@ -51,6 +53,7 @@ func dial(ctx context.Context) *wire {
 			s.apis[key] = a
 		}
 	}
+	w.server = s
 	var server net.Conn
 	w.Conn, server = net.Pipe()
 	go func() { defer close(w.done); s.serveConn(ctx, server, nil) }()
@@ -128,7 +131,7 @@ func TestBadRequestsEndTheConnectionAndAreNamed(t *testing.T) {
 		{false, framed(&kmsg.MetadataRequest{}, 1), "Metadata needs a login"},
 		{false, []byte("\x00\x01\x00\x00\x00\x00"), "MaxKafkaLoginBytes"},
 		{false, []byte("\x16\x03\x01\x02\x00\x01"), "speaks TLS"},
-		{true, []byte("\x7f\xff\xff\xff\x00\x00"), "MaxKafkaProduceBytes"},
+		{true, []byte("\x7f\xff\xff\xff\x00\x00"), "MaxKafkaBurstBytes"},
 		{true, []byte("\x00\x20\x00\x00\x00\x03"), "MaxKafkaRequestBytes"},
 		{true, []byte("\x00\x00\x00\x02\x00\x03"), "header of the request is malformed"},
 		{true, []byte("\x00\x00\x00\x0b\x00\x03\x00\x01\x00\x00\x00\x07\xff\xff\x00"), "Metadata version 1 is malformed"},
@@ -163,6 +166,25 @@ func TestSilentClientsAreDropped(t *testing.T) {
 		}
 		if got, want := time.Since(began), dc.KafkaLoginTimeout+dc.KafkaTransferTimeout; got != want {
 			t.Errorf("got %v, want %v", got, want)
+		}
+	})
+}
+
+func TestALargeRequestWaitsForMemoryAndMayArriveSlowly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := dial(t.Context())
+		share := w.server.requestPool.ShareOf(1000)
+		if w.login("\x00ada\x00secret") != nil || !share.TryAcquire(dc.MaxKafkaRequestMemory/2) {
+			t.Fatal("no login, or no memory")
+		}
+		time.AfterFunc(2*time.Minute, func() { share.Release(dc.MaxKafkaRequestMemory / 2) })
+		request := framed(produceRequest(0, make([]byte, dc.MaxKafkaBurstBytes-100)), 7)
+		for part := range slices.Chunk(request[:len(request)-1], dc.MiB) {
+			_, _ = w.Write(part) // the last write fails too
+			time.Sleep(time.Second)
+		}
+		if w.ask(request[len(request)-1:]) == nil {
+			t.Error(&w.log)
 		}
 	})
 }

@@ -20,8 +20,12 @@ import (
 // A coordinator has the consumer groups for one term of this node as leader of the first topic group.
 type coordinator struct {
 	*group.Coordinator
-	epoch uint64
-	over  <-chan struct{}
+	epoch  uint64
+	over   <-chan struct{}
+	topics *client.Topics
+
+	saving  *semaphore.Weighted             // guards unsaved, and keeps the commands in order
+	unsaved map[string]*command.KafkaMember // by id; nil for one that is gone
 }
 
 func (co *coordinator) stamp(serial uint64) *command.TopicStamp {
@@ -57,9 +61,19 @@ func (cs *coordinators) get(ctx context.Context, topics *client.Topics) (*coordi
 	if err != nil {
 		return nil, kerr.NotCoordinator
 	}
-	co := &coordinator{Coordinator: group.New(), epoch: epoch, over: over}
+	members, err := topics.SavedMembers(ctx)
+	if err != nil {
+		return nil, kerr.NotCoordinator
+	}
+	co := &coordinator{
+		Coordinator: group.Restore(members), epoch: epoch, over: over, topics: topics,
+		saving: semaphore.NewWeighted(1), unsaved: map[string]*command.KafkaMember{},
+	}
 	cs.current = co
+	term, end := context.WithCancel(context.Background())
+	cs.running.Go(func() { co.keepSaving(term) })
 	cs.running.Go(func() {
+		defer end()
 		defer co.Close()
 		select {
 		case <-over:

@@ -2,9 +2,7 @@ package kafka
 
 import (
 	"context"
-	"errors"
 	"math"
-	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -17,8 +15,6 @@ import (
 )
 
 const (
-	// firstFetchVersion is the first whose clients know record batches.
-	firstFetchVersion = 4
 	// pageBytes bounds what one read of a partition adds to a response. It is more than the largest message.
 	pageBytes = 2 * dc.MiB
 	// heldPerByte is the memory for a byte of a response: in its partition's buffer, and encoded.
@@ -32,6 +28,7 @@ type fetching struct {
 	*conn
 	topics  reading
 	sources []source
+	version int16
 
 	sizeBytes, maxBytes int  // of all records
 	urgent              bool // waiting is of no use: a partition has failed, or has more than fits
@@ -52,23 +49,23 @@ func (c *conn) fetch(ctx context.Context, r *kmsg.FetchRequest) kmsg.Response {
 		response.ErrorCode = kerr.FetchSessionIDNotFound.Code
 		return response
 	}
-	f := &fetching{conn: c, topics: reading{}, maxBytes: min(int(r.MaxBytes), dc.MaxKafkaFetchBytes)}
+	f := &fetching{
+		conn: c, topics: reading{}, version: r.Version, maxBytes: min(int(r.MaxBytes), dc.MaxKafkaFetchBytes),
+	}
 	for _, t := range r.Topics {
 		answers := make([]kmsg.FetchResponseTopicPartition, len(t.Partitions))
 		response.Topics = append(response.Topics, kmsg.FetchResponseTopic{Topic: t.Topic, Partitions: answers})
 		for i, p := range t.Partitions {
 			answers[i] = kmsg.NewFetchResponseTopicPartition()
 			answers[i].Partition, answers[i].HighWatermark, answers[i].RecordBatches = p.Partition, -1, []byte{}
-			if r.Version < firstFetchVersion {
-				answers[i].ErrorCode = kerr.UnsupportedVersion.Code
-				continue
-			}
 			f.sources = append(f.sources, source{
 				topic: f.topics.add(t.Topic, p.Partition), maxBytes: int(p.PartitionMaxBytes), answer: &answers[i],
 				cursor: client.TopicCursor{Partition: uint32(p.Partition), Offset: uint64(p.FetchOffset), Exact: true},
 			})
 		}
 	}
+	f.reuse(ctx)
+	defer f.remember()
 	wait := min(time.Duration(r.MaxWaitMillis)*time.Millisecond, dc.MaxKafkaFetchWait)
 	waiting, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
@@ -88,7 +85,7 @@ func (f *fetching) read(ctx context.Context) {
 	for i := range f.sources {
 		s := &f.sources[i]
 		if err := f.readSource(ctx, s); err != nil {
-			f.urgent = true
+			f.urgent, s.topic.asked = true, time.Time{}
 			if len(s.answer.RecordBatches) == 0 { // otherwise the next request meets the error
 				s.answer.ErrorCode = readCode(err)
 			}
@@ -126,7 +123,7 @@ func (f *fetching) readPage(ctx context.Context, s *source, compacted bool) (ful
 		return true, nil // to wait while it holds memory could be a deadlock
 	}
 	limit := len(buf) + min(room, pageBytes)
-	w := records.NewWriter(buf, s.cursor.Offset, compacted)
+	w := records.WriterFor(f.version, buf, s.cursor.Offset, compacted)
 	err := f.cfg.Topics.Scan(ctx, s.topic.d, &s.cursor, max(room, 1), func(m *message.Message) bool {
 		if first {
 			first = false
@@ -140,29 +137,12 @@ func (f *fetching) readPage(ctx context.Context, s *source, compacted bool) (ful
 	if full && room == f.maxBytes-f.sizeBytes && room <= pageBytes {
 		f.maxBytes = 0 // it is not worth reading all other partitions for the bytes that are left
 	}
-	if added > records.HeaderBytes { // an empty batch ends no wait, since kafkajs would ask for it again at once
+	if w.Count() > 0 { // an empty batch ends no wait, since kafkajs would ask for it again at once
 		f.sizeBytes += added
 	}
 	f.fetched += int64(heldPerByte * added)
 	f.fetchMemory.Release(int64(pageMemory - heldPerByte*added))
 	return full && room <= pageBytes, err
-}
-
-// await returns when a partition has grown or failed, or when ctx ends.
-func (f *fetching) await(ctx context.Context) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	var running sync.WaitGroup
-	for _, t := range f.topics {
-		running.Go(func() {
-			// A leader that has too many waiting readers is asked again by the next request.
-			if err := f.cfg.Topics.AwaitGrowth(ctx, t.d, t.bounds); !errors.Is(err, dc.Busy) {
-				cancel()
-			}
-		})
-	}
-	<-ctx.Done()
-	running.Wait()
 }
 
 // releaseFetched is called when a response has been sent.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -16,7 +17,7 @@ import (
 )
 
 // listGroups is sent to every broker, and only the coordinator has any.
-func (c *conn) listGroups(ctx context.Context, _ *kmsg.ListGroupsRequest) kmsg.Response {
+func (c *conn) listGroups(ctx context.Context, r *kmsg.ListGroupsRequest) kmsg.Response {
 	response := kmsg.NewPtrListGroupsResponse()
 	co, err := c.coordinators.get(ctx, c.cfg.Topics)
 	if err != nil {
@@ -29,18 +30,27 @@ func (c *conn) listGroups(ctx context.Context, _ *kmsg.ListGroupsRequest) kmsg.R
 	if response.ErrorCode = groupCode(err); err != nil {
 		return response
 	}
-	types := map[string]string{}
+	groups := map[string]group.Description{}
 	for name := range stored {
-		types[name] = consumerProtocol
+		groups[name] = group.Description{State: "Empty", ProtocolType: consumerProtocol}
 	}
 	p, _ := dc.PrincipalOf(ctx)
 	for _, name := range co.Names() {
-		if live := co.Describe(name, p.UID); len(live) > 0 && live[0].Own {
-			types[name] = live[0].ProtocolType
+		listed := func(topic string) bool { return slices.Contains(stored[name], topic) }
+		for _, live := range co.Describe(name, p.UID) {
+			if live.Own || slices.ContainsFunc(live.Granted, listed) {
+				groups[name] = live
+				break
+			}
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(types)) {
-		response.Groups = append(response.Groups, kmsg.ListGroupsResponseGroup{Group: name, ProtocolType: types[name]})
+	for _, name := range slices.Sorted(maps.Keys(groups)) {
+		g := groups[name]
+		wanted := func(state string) bool { return strings.EqualFold(state, g.State) }
+		if len(r.StatesFilter) == 0 || slices.ContainsFunc(r.StatesFilter, wanted) {
+			response.Groups = append(response.Groups,
+				kmsg.ListGroupsResponseGroup{Group: name, ProtocolType: g.ProtocolType, GroupState: g.State})
+		}
 	}
 	return response
 }
@@ -89,7 +99,7 @@ func (c *conn) describeGroups(ctx context.Context, r *kmsg.DescribeGroupsRequest
 		g.State, g.ProtocolType, g.Protocol = d.State, d.ProtocolType, d.Protocol
 		for _, m := range d.Members {
 			g.Members = append(g.Members, kmsg.DescribeGroupsResponseGroupMember{
-				MemberID: m.ID, ClientID: m.ClientID, ClientHost: m.Host,
+				MemberID: m.ID, InstanceID: nullable(m.Instance), ClientID: m.ClientID, ClientHost: m.Host,
 				ProtocolMetadata: m.Metadata, MemberAssignment: m.Assignment,
 			})
 		}
@@ -109,7 +119,7 @@ func (c *conn) describeGroup(ctx context.Context, name string, index groupIndex)
 		if d.Own {
 			return d, nil
 		}
-		switch readable, err := c.offsetsIn(ctx, name, d.Granted, dc.Denied); {
+		switch readable, err := c.offsetsIn(ctx, name, d.Granted, nil, dc.Denied); {
 		case err != nil:
 			return none, err
 		case len(readable) > 0 && len(readable) == len(d.Granted):
@@ -126,7 +136,7 @@ func (c *conn) describeGroup(ctx context.Context, name string, index groupIndex)
 	}
 	idle := slices.DeleteFunc(slices.Clone(stored[name]),
 		func(topic string) bool { return slices.Contains(hidden, topic) })
-	switch readable, err := c.offsetsIn(ctx, name, idle, dc.Denied); {
+	switch readable, err := c.offsetsIn(ctx, name, idle, nil, dc.Denied); {
 	case err != nil:
 		return none, err
 	case len(readable) == 0:

@@ -6,6 +6,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
+
+	"missingos/srv/client"
 )
 
 // What ListOffsets takes in the place of a timestamp.
@@ -64,5 +66,6 @@ func (c *conn) findOffset(ctx context.Context, t *readTopic, partition uint32, m
 		return -1, -1, kerr.RequestTimedOut
 	}
 	defer c.fetchMemory.Release(pageMemory)
-	return c.cfg.Topics.FindTimestamp(ctx, t.d, partition, ms)
+	from := client.TopicCursor{Partition: partition, Offset: t.bounds[partition].First}
+	return c.cfg.Topics.FindTimestampFrom(ctx, t.d, from, ms)
 }

@@ -32,12 +32,12 @@ func (c *conn) joinGroup(ctx context.Context, r *kmsg.JoinGroupRequest) kmsg.Res
 		response.Generation = joined.Generation
 	}
 	for _, m := range joined.Members {
-		response.Members = append(response.Members,
-			kmsg.JoinGroupResponseMember{MemberID: m.ID, ProtocolMetadata: m.Metadata})
+		response.Members = append(response.Members, kmsg.JoinGroupResponseMember{
+			MemberID: m.ID, InstanceID: nullable(m.Instance), ProtocolMetadata: m.Metadata,
+		})
 	}
 	switch kerr.ErrorForCode(response.ErrorCode) { // the response has no field for the reason
-	case kerr.GroupAuthorizationFailed, kerr.GroupMaxSizeReached, kerr.InconsistentGroupProtocol,
-		kerr.UnsupportedVersion:
+	case kerr.GroupAuthorizationFailed, kerr.GroupMaxSizeReached, kerr.InconsistentGroupProtocol:
 		c.cfg.Log.Info("refusing a member of a Kafka consumer group", "from", c.nc.RemoteAddr().String(),
 			"name", fmt.Sprintf("%.255s", name), "err", err)
 	}
@@ -49,9 +49,7 @@ func (c *conn) join(ctx context.Context, r *kmsg.JoinGroupRequest) (none group.J
 	if err != nil {
 		return none, err
 	}
-	if text(r.InstanceID) != "" {
-		return none, refuse(kerr.UnsupportedVersion, "static membership (group.instance.id) is not supported")
-	}
+	who.Instance = text(r.InstanceID)
 	host, _, _ := net.SplitHostPort(c.nc.RemoteAddr().String())
 	j := group.Join{
 		Caller: who, ClientID: c.clientID, Host: "/" + host, ProtocolType: r.ProtocolType, RequireID: r.Version >= 4,
@@ -72,7 +70,7 @@ func (c *conn) join(ctx context.Context, r *kmsg.JoinGroupRequest) (none group.J
 		return none, err
 	}
 	j.Granted, err = c.inTopics(ctx, j.Topics, func(ctx context.Context, d client.Descriptor) error {
-		return c.cfg.Topics.OpenKafkaGroup(ctx, d, who.Group)
+		return c.withRoom(ctx, co, d, func() error { return c.cfg.Topics.OpenKafkaGroup(ctx, d, who.Group) })
 	})
 	if err != nil {
 		return none, err
@@ -141,13 +139,17 @@ func (c *conn) sync(ctx context.Context, r *kmsg.SyncGroupRequest) ([]byte, erro
 		assignments[a.MemberID] = bytes.Clone(a.MemberAssignment)
 	}
 	c.release()
+	who.Instance = text(r.InstanceID)
 	synced, err := co.Sync(ctx, who, r.Generation, assignments)
+	if err == nil {
+		err = co.awaitSaved(ctx)
+	}
 	if err != nil {
 		return nil, err
 	}
 	// The member will now fetch its offsets. No commit of an earlier generation may change them after that.
 	_, err = c.inTopics(ctx, synced.Granted, func(ctx context.Context, d client.Descriptor) error {
-		return c.cfg.Topics.FenceOffsets(ctx, d, who.Group, co.stamp(synced.Serial))
+		return c.cfg.Topics.BeginGeneration(ctx, d, who.Group, co.stamp(synced.Serial), synced.Membership)
 	})
 	if errors.Is(err, dc.Stale) {
 		return nil, kerr.RebalanceInProgress
@@ -161,6 +163,7 @@ func (c *conn) sync(ctx context.Context, r *kmsg.SyncGroupRequest) ([]byte, erro
 func (c *conn) heartbeat(ctx context.Context, r *kmsg.HeartbeatRequest) kmsg.Response {
 	co, who, err := c.coordinatorOf(ctx, r.Group, r.MemberID)
 	if err == nil {
+		who.Instance = text(r.InstanceID)
 		err = co.Heartbeat(who, r.Generation)
 	}
 	return &kmsg.HeartbeatResponse{ErrorCode: groupCode(err)}
@@ -176,10 +179,11 @@ func (c *conn) leaveGroup(ctx context.Context, r *kmsg.LeaveGroupRequest) kmsg.R
 		return response
 	}
 	for _, m := range r.Members {
-		who.Member = m.MemberID
+		who.Member, who.Instance = m.MemberID, text(m.InstanceID)
 		response.Members = append(response.Members, kmsg.LeaveGroupResponseMember{
 			MemberID: m.MemberID, InstanceID: m.InstanceID, ErrorCode: groupCode(co.Leave(who)),
 		})
 	}
+	response.ErrorCode = groupCode(co.awaitSaved(ctx))
 	return response
 }

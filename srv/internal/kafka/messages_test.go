@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"log/slog"
 	"math"
 	"slices"
 	"strings"
@@ -36,7 +37,10 @@ type partitioned struct {
 func withPartitions(t *testing.T, test func(p *partitioned)) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &partitioned{t: t, world: topictest.New(t)}
-		p.conn = &conn{Server: New(Config{Topics: p.world.Client(1), Now: func() time.Time { return time.Time{} }})}
+		p.conn = &conn{Server: New(Config{
+			Node: 1, Topics: p.world.Client(1), Now: time.Now, Formats: p.world.Formats(),
+			Log: slog.New(slog.DiscardHandler), Authorize: func(dc.Principal, dc.Verb, string) error { return nil },
+		})}
 		p.fetchMemory = p.fetchPool.ShareOf(0)
 		p.d, _ = p.cfg.Topics.Create(t.Context(), "t", 0o755)
 		p.set(func(s *client.TopicSettings) { s.Partitions = 16 })
@@ -141,7 +145,7 @@ func TestProduceAnswersEachPartition(t *testing.T) {
 		}
 		good := batchOf(nil, "a")
 		p.want(p.send(13, batchOf(nil, "a", "b\n"), batchOf(nil, strings.Repeat("x", dc.MaxValueBytes+1)), good, good),
-			"INVALID_RECORD MESSAGE_TOO_LARGE 0 UNKNOWN_TOPIC_OR_PARTITION")
+			"0 MESSAGE_TOO_LARGE 0 UNKNOWN_TOPIC_OR_PARTITION")
 		p.want(p.send(-1, good), "UNKNOWN_TOPIC_OR_PARTITION")
 		p.want(p.send(0, numbered(1, 0), numbered(1, 0), numbered(1, 0), numbered(1, 0)), "0 0 0 0")
 		p.want(p.send(0, numbered(1, 0), numbered(1, 2), numbered(1, 3), numbered(0, 2)),
@@ -168,21 +172,20 @@ func TestProduceAnswersEachPartition(t *testing.T) {
 	})
 }
 
-func TestARequestDecompressesOnlySoMuch(t *testing.T) {
+func TestAllBatchesOfALargeRequestArePublished(t *testing.T) {
 	withPartitions(t, func(p *partitioned) {
 		large := batchOf(func(b *kmsg.RecordBatch) { b.Attributes, b.Records = 2, snappy.Encode(nil, b.Records) },
 			slices.Repeat([]string{strings.Repeat("x", dc.MiB-100)}, 8)...)
 		request := produceRequest(0, slices.Repeat([][]byte{large}, 16)...)
-		request.Topics = slices.Repeat(request.Topics, 4)
+		plain := batchOf(nil, strings.Repeat("x", dc.MiB), strings.Repeat("y", dc.MiB))
+		request.Topics = append(request.Topics, produceRequest(0, slices.Repeat([][]byte{plain}, 16)...).Topics...)
 		codes := map[int16]int{}
 		for _, topic := range p.produce(p.t.Context(), request).(*kmsg.ProduceResponse).Topics {
 			for _, a := range topic.Partitions {
 				codes[a.ErrorCode]++
 			}
 		}
-		const least = dc.MaxKafkaDecompressedBytes / dc.MaxKafkaBatchBytes
-		const atOnce = dc.MaxKafkaDecompressionMemory / records.DecompressBytes
-		if ok := codes[0]; ok < least || ok > least+atOnce || ok+codes[kerr.RequestTimedOut.Code] != 64 {
+		if codes[0] != 32 {
 			t.Errorf("the codes and their numbers: %v", codes)
 		}
 	})
@@ -211,7 +214,13 @@ func TestFetchKeepsItsLimitsOfSize(t *testing.T) {
 }
 
 func TestFetchWaitsForItsBytes(t *testing.T) {
+	fetchWaitsForItsBytes(t, false)
+	fetchWaitsForItsBytes(t, true)
+}
+
+func fetchWaitsForItsBytes(t *testing.T, release013 bool) {
 	withPartitions(t, func(p *partitioned) {
+		p.world.Release013.Store(release013)
 		timed := func(minBytes int32, offsets ...int64) string {
 			began := time.Now()
 			request := kmsg.FetchRequest{MaxBytes: dc.MiB, MinBytes: minBytes, MaxWaitMillis: 20_000}
@@ -242,5 +251,40 @@ func TestAConsumerGetsPastWhatCompactionHasRemoved(t *testing.T) {
 		began := time.Now()
 		p.want(p.get(kmsg.FetchRequest{MaxBytes: dc.MiB, MinBytes: 1, MaxWaitMillis: 500}, dc.MiB, 3), "6/6")
 		p.want(time.Since(began).String(), "500ms")
+	})
+}
+
+// log returns the file of partition 0.
+func (p *partitioned) log() string {
+	st, err := p.cfg.Topics.Stat(p.t.Context(), p.d)
+	p.is(err, nil)
+	part := st.Partitions[0]
+	from := client.TopicByte{At: part.FirstByte, Compactions: part.Compactions}
+	text, err := p.cfg.Topics.Read(p.t.Context(), p.d, from, dc.MiB, nil)
+	p.is(err, nil)
+	p.want(fmt.Sprint(len(text)), fmt.Sprint(part.NextByte-part.FirstByte))
+	return string(text)
+}
+
+func (p *partitioned) is(got, want error) {
+	p.t.Helper()
+	if !errors.Is(got, want) {
+		p.t.Fatalf("got %v, want %v", got, want)
+	}
+}
+
+func TestATopicOfLinesTakesAnyRecordOfTheAdvertisedSize(t *testing.T) {
+	withPartitions(t, func(p *partitioned) {
+		large := strings.Repeat("x", maxMessageBytes-100)
+		w := records.NewWriter(nil, 0, false)
+		w.Add(&message.Message{Value: []byte("h"), Headers: []message.Header{{Name: "t", Value: large}}}, math.MaxInt)
+		batches := [][]byte{batchOf(nil, "a\n", "b\nc", "\n\n", `\n`), batchOf(nil, large+"=k"), w.Finish(1)}
+		p.world.Release013.Store(true)
+		p.want(p.send(0, batches...), "INVALID_RECORD MESSAGE_TOO_LARGE MESSAGE_TOO_LARGE")
+		p.world.Release013.Store(false)
+		p.want(p.send(0, batches...), "0 0 0")
+		p.want(p.get(ample, 2*dc.MiB, 0, 0, 0), "a\n b\nc \n\n \\n 4/4|k 1/1|h 1/1")
+		p.want(p.log(), "a\nb\\nc\n\\n\n\\n\n")
+		p.want(p.send(0, batchOf(nil, large+"="+large)), "MESSAGE_TOO_LARGE")
 	})
 }

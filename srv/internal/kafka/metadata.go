@@ -12,7 +12,6 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
-	"missingos/srv/dc/message"
 	"missingos/srv/dc/retry"
 )
 
@@ -21,7 +20,10 @@ const (
 	topicsAtOnce = 16
 	// describeTimeout keeps a group without a leader from delaying the answer about other topics for long.
 	describeTimeout = 3 * time.Second
-	// settingUp is how long a new topic may take to get its framing.
+	// electionWait is how long a request asks again about such a group. librdkafka forgets a topic that has an
+	// error, which can make its consumer group rebalance.
+	electionWait = 8 * time.Second
+	// settingUp is how long a new topic may take to get its settings.
 	settingUp = time.Second
 )
 
@@ -61,7 +63,14 @@ func (c *conn) metadata(ctx context.Context, r *kmsg.MetadataRequest) kmsg.Respo
 	}
 	create := !all && (r.AllowAutoTopicCreation || r.Version < 4)
 	response.Topics = make([]kmsg.MetadataResponseTopic, len(names))
-	forEach(len(names), func(i int) { response.Topics[i] = c.describeTopic(ctx, names[i], create, brokers) })
+	electing, cancel := context.WithTimeout(ctx, electionWait)
+	defer cancel()
+	forEach(len(names), func(i int) {
+		for again := true; again; {
+			response.Topics[i] = c.describeTopic(ctx, names[i], create, brokers)
+			again = response.Topics[i].ErrorCode == kerr.LeaderNotAvailable.Code && retry.Sleep(electing, settingUp/10)
+		}
+	})
 	if all {
 		response.Topics = slices.DeleteFunc(response.Topics, func(t kmsg.MetadataResponseTopic) bool {
 			return t.ErrorCode != 0 && t.ErrorCode != kerr.LeaderNotAvailable.Code
@@ -70,9 +79,9 @@ func (c *conn) metadata(ctx context.Context, r *kmsg.MetadataRequest) kmsg.Respo
 	return response
 }
 
-func (c *conn) listTopics(ctx context.Context) (names []string, _ error) {
+func (s *Server) listTopics(ctx context.Context) (names []string, _ error) {
 	for after := ""; ; {
-		page, err := c.cfg.Topics.List(ctx, after, dc.MaxScanPage)
+		page, err := s.cfg.Topics.List(ctx, after, dc.MaxScanPage)
 		if errors.Is(err, dc.Denied) {
 			return nil, nil
 		}
@@ -92,7 +101,7 @@ func (c *conn) describeTopic(ctx context.Context, name string, create bool, brok
 	t.Topic = &name
 	st, err := c.stat(ctx, name)
 	if errors.Is(err, dc.NotFound) && create {
-		if err = c.create(ctx, name, newSettings()); err == nil || errors.Is(err, dc.Exists) {
+		if err = c.create(ctx, name, client.TopicSettings{Partitions: 1}); err == nil || errors.Is(err, dc.Exists) {
 			st, err = c.stat(ctx, name)
 		}
 	}
@@ -131,7 +140,7 @@ func (c *conn) nearest(brokers []Broker, replicas []dc.NodeID) dc.NodeID {
 }
 
 // stat describes a topic to a caller whom the policy lets read or write it. It waits briefly for a topic that another
-// client may be setting up, whose framing could no longer be set after a first message.
+// client may be setting up, whose settings must hold for its first message.
 func (c *conn) stat(ctx context.Context, name string) (st client.TopicStat, err error) {
 	who, _ := dc.PrincipalOf(ctx)
 	log := "topics/" + name + "/log"
@@ -145,7 +154,7 @@ func (c *conn) stat(ctx context.Context, name string) (st client.TopicStat, err 
 		if d, err = c.topic(ctx, name); err == nil {
 			st, err = c.cfg.Topics.Stat(ctx, d)
 		}
-		untouched := st.Settings.Framing == message.Line && len(st.Partitions) == 1 && st.Total().Next == 0
+		untouched := !st.Configured && st.Total().Next == 0
 		if err != nil || !untouched || !c.isNew(d) || !retry.Sleep(ctx, settingUp/20) {
 			break
 		}

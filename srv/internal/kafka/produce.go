@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"sync/atomic"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
@@ -19,6 +21,9 @@ import (
 
 // callsAtOnce is how many partitions or topics of one request are worked on at the same time.
 const callsAtOnce = dc.MaxTopicPartitions
+
+// produceWait is the further time for a request whose batches must wait for each other.
+const produceWait = 40 * time.Second
 
 // initProducerID draws 63 random bits. A counter would go back with a restore or a recovery.
 func (c *conn) initProducerID(_ context.Context, r *kmsg.InitProducerIDRequest) kmsg.Response {
@@ -35,21 +40,24 @@ func (c *conn) initProducerID(_ context.Context, r *kmsg.InitProducerIDRequest) 
 type production struct {
 	*conn
 	request      *kmsg.ProduceRequest
-	decompressed atomic.Int64
+	decompressed *semaphore.Weighted
 	failure      atomic.Pointer[error] // why the connection must end
 }
 
 func (c *conn) produce(ctx context.Context, r *kmsg.ProduceRequest) kmsg.Response {
-	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
-	defer cancel()
-	p, response := &production{conn: c, request: r}, kmsg.NewPtrProduceResponse()
+	p := &production{conn: c, request: r, decompressed: semaphore.NewWeighted(dc.MaxKafkaDecompressedBytes)}
+	response := kmsg.NewPtrProduceResponse()
+	publishing := semaphore.NewWeighted(dc.MaxKafkaProduceBytes)
 	var running errgroup.Group
 	running.SetLimit(callsAtOnce)
 	for _, t := range r.Topics {
 		answers := make([]kmsg.ProduceResponseTopicPartition, len(t.Partitions))
 		response.Topics = append(response.Topics, kmsg.ProduceResponseTopic{Topic: t.Topic, Partitions: answers})
 		for i, part := range t.Partitions {
+			weight := int64(min(len(part.Records), dc.MaxKafkaProduceBytes))
+			_ = publishing.Acquire(context.WithoutCancel(ctx), weight) // the batches that hold it end with ctx
 			running.Go(func() error {
+				defer publishing.Release(weight)
 				answers[i] = p.answer(ctx, t.Topic, part)
 				return nil
 			})
@@ -106,14 +114,19 @@ func (p *production) append(ctx context.Context, topic string, partition uint32,
 	if err != nil {
 		return -1, err
 	}
+	sentBytes := records.HeaderBytes + len(b.Records)
 	if b.Compressed() {
 		held, err := p.decompress(ctx, b)
 		if err != nil {
 			return -1, err
 		}
+		defer p.decompressed.Release(held)
 		defer p.decompressionMemory.Release(held)
 	}
-	run := client.Run{Partition: partition, Messages: b.Messages(), Count: int(b.NumRecords), SizeBytes: len(b.Records)}
+	run := client.Run{
+		Partition: partition, Messages: b.Messages(), Count: int(b.NumRecords),
+		SizeBytes: len(b.Records), SentBytes: sentBytes,
+	}
 	if b.Idempotent() {
 		run.Sequence = &command.TopicSequence{
 			Producer: uint64(b.ProducerID), Epoch: uint32(b.ProducerEpoch), First: uint32(b.FirstSequence),
@@ -126,22 +139,19 @@ func (p *production) append(ctx context.Context, topic string, partition uint32,
 	return int64(offset), nil
 }
 
-// decompress returns how much of the server's memory for that the batch still holds.
+// decompress returns how much of the request's and the server's memory for that the batch still holds.
 func (p *production) decompress(ctx context.Context, b *records.Batch) (held int64, _ error) {
+	if p.decompressed.Acquire(ctx, records.DecompressBytes) != nil {
+		return 0, refuse(kerr.RequestTimedOut, "the request's other batches have used up its time")
+	}
+	defer func() { p.decompressed.Release(records.DecompressBytes - held) }()
 	if p.decompressionMemory.Acquire(ctx, records.DecompressBytes) != nil {
 		return 0, refuse(kerr.RequestTimedOut, "other batches have used up the memory (MaxKafkaDecompressionMemory)")
 	}
 	defer func() { p.decompressionMemory.Release(records.DecompressBytes - held) }()
-	if p.decompressed.Load() >= dc.MaxKafkaDecompressedBytes {
-		return 0, refuse(kerr.RequestTimedOut,
-			"the request decompresses to more than %d bytes (MaxKafkaDecompressedBytes); send this batch again",
-			dc.MaxKafkaDecompressedBytes)
-	}
 	if err := b.Decompress(); err != nil {
-		p.decompressed.Add(dc.MaxKafkaBatchBytes) // it may have been as much work
 		return 0, err
 	}
-	p.decompressed.Add(int64(len(b.Records)))
 	return int64(len(b.Records)), nil
 }
 

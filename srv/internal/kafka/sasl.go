@@ -34,6 +34,7 @@ func (c *conn) admitAnonymous(ctx context.Context) {
 func (c *conn) admit(ctx context.Context, caller Caller) error {
 	p, err := caller(ctx)
 	if err == nil {
+		c.lastFetch = nil
 		c.caller, c.memory, c.fetchMemory = caller, c.requestPool.ShareOf(p.UID), c.fetchPool.ShareOf(p.UID)
 	}
 	return err

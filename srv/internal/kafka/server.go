@@ -21,6 +21,7 @@ type Config struct {
 	Cluster string
 	Log     *slog.Logger
 	Now     func() time.Time // the cluster's time
+	Formats dc.Formats
 	Client  *client.Client
 	Topics  *client.Topics
 	// Authorize judges a path below /dc by the policy.
@@ -61,6 +62,9 @@ func New(cfg Config) *Server {
 	}
 }
 
+// finalized tells whether the format of 0.14 may be used.
+func (s *Server) finalized() bool { return s.cfg.Formats.Check(dc.Format014) == nil }
+
 // Serve handles the connections of l until ctx ends. It closes l and them before it returns.
 func (s *Server) Serve(ctx context.Context, l net.Listener) {
 	ctx, cancel := context.WithCancel(ctx)
@@ -68,6 +72,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) {
 	defer running.Wait()
 	defer cancel()
 	coordinators := newCoordinators(ctx.Done(), &running)
+	running.Go(func() { s.expireGroups(ctx, coordinators) })
 	admit.Connections(ctx, l, dc.MaxKafkaConnections, func(ctx context.Context, nc net.Conn) {
 		s.serveConn(ctx, nc, coordinators)
 	})

@@ -28,6 +28,7 @@ func (s *Staging) configureTopic(ctx context.Context, d client.Descriptor, old *
 		set.Key, set.Compact, set.Dedupe = old.GetKey(), millis(old.GetCompactMs()), millis(old.GetDedupeMs())
 		set.Retention, set.RetentionBytes = millis(old.GetRetentionMs()), old.GetRetentionBytes()
 		set.Temporary, set.HoldUnterminated = millis(old.GetTemporaryMs()), old.GetHoldUnterminated()
+		set.Kafka = client.KafkaSettingsOf(old)
 		return nil
 	})
 }

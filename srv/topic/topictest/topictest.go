@@ -35,6 +35,8 @@ type World struct {
 	Release011 atomic.Bool
 	// Release012 shuts that of 0.13.
 	Release012 atomic.Bool
+	// Release013 shuts that of 0.14.
+	Release013 atomic.Bool
 	// LoseAnswer, if it is set and says so, has a call fail as if its answer was lost.
 	LoseAnswer atomic.Pointer[func(method string) bool]
 	// Tamper, if it is set while nothing is under way, sees each request first and may change it.
@@ -51,7 +53,7 @@ type World struct {
 func New(t testing.TB) *World {
 	w := &World{Replica: map[dc.GroupID]*replica.Memory{}, local: rpc.NewLocal(), names: names{all: map[string]client.Descriptor{}}}
 	w.service = topic.New(topic.Config{
-		Descriptors: &w.names, Post: w.Client(1), Format013: w.format013,
+		Descriptors: &w.names, Post: w.Client(1), Format013: w.format013, Formats: w.Formats(),
 		Local: func(g dc.GroupID) (replica.Replica, bool) { return w.Replica[g], true },
 		Allowed: func() error {
 			if w.OldNode.Load() {
@@ -76,12 +78,23 @@ func New(t testing.TB) *World {
 func (w *World) Client(n dc.NodeID) *client.Topics {
 	cfg := client.Config{
 		Node: n, Nodes: wire{w.local, w}, Directory: wire{}, Format012: w.format012, Format013: w.format013,
+		Formats: w.Formats(),
 	}
 	t := client.NewTopics(client.New(cfg), &w.names)
 	if n == 1 && w.service != nil {
 		t.Nearby, t.Leaders = w.service, w.service
 	}
 	return t
+}
+
+// Formats has the gate that Release013 shuts.
+func (w *World) Formats() dc.Formats {
+	return dc.Formats{}.With(dc.Format014, func() error {
+		if w.Release013.Load() {
+			return dc.Errorf(dc.Unsupported, "", "", "a node runs release 0.13")
+		}
+		return nil
+	})
 }
 
 func (w *World) format012() error {

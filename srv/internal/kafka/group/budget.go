@@ -56,7 +56,7 @@ const stringBytes = 16
 
 // size is about the memory that a join's contents take.
 func (j *Join) size() int {
-	n := len(j.Group) + len(j.ClientID) + len(j.Host) + len(j.ProtocolType)
+	n := len(j.Group) + len(j.Instance) + len(j.ClientID) + len(j.Host) + len(j.ProtocolType)
 	for _, p := range j.Protocols {
 		n += len(p.Name) + len(p.Metadata)
 	}

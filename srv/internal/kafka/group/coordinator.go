@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	mathrand "math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -11,13 +12,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"missingos/srv/dc"
+	"missingos/storage/command"
 )
 
 // A Caller says who sends a request.
 type Caller struct {
-	Group  string
-	Member string // empty for one who has no id yet
-	UID    uint32
+	Group    string
+	Member   string // empty for one who has no id yet
+	UID      uint32
+	Instance string // of a static member
 }
 
 // A Protocol is a way to assign partitions, with what a member tells the leader for it.
@@ -49,6 +52,7 @@ type Joined struct {
 type Synced struct {
 	Assignment []byte
 	Serial     uint64 // of the generation
+	Membership uint64 // identifies the group until it has no members
 	Granted    []string
 }
 
@@ -56,6 +60,7 @@ type Synced struct {
 type Member struct {
 	ID, ClientID, Host   string
 	Metadata, Assignment []byte
+	Instance             string
 }
 
 // A Description is how a group stands.
@@ -74,12 +79,16 @@ type Coordinator struct {
 	groups  map[string][]*group // by name
 	members map[string]*member  // by id, also those that have only been given their id
 	budget  budget
+	static  map[instance]*member
+	unsaved map[string]*command.KafkaMember // by id; nil for one that is gone
+	changed chan struct{}
 }
 
 // New makes a coordinator without groups.
 func New() *Coordinator {
 	return &Coordinator{
 		groups: map[string][]*group{}, members: map[string]*member{}, budget: budget{users: map[uint32]usage{}},
+		static: map[instance]*member{}, unsaved: map[string]*command.KafkaMember{}, changed: make(chan struct{}, 1),
 	}
 }
 
@@ -133,14 +142,17 @@ func (j *Join) Check() error {
 func (c *Coordinator) joinLocked(j Join, answer waiter[Joined]) (id string, _ error) {
 	m, err := c.memberLocked(j.Caller)
 	if j.Member == "" && !c.closed {
-		if m, err = c.admitLocked(j); err == nil && j.RequireID {
+		if old := c.static[j.instance()]; old != nil {
+			return "", c.replaceLocked(old, j, answer)
+		}
+		if m, err = c.admitLocked(j); err == nil && j.RequireID && j.Instance == "" {
 			return m.Member, kerr.MemberIDRequired
 		}
 	}
 	if err != nil {
 		return "", err
 	}
-	j.Member = m.Member
+	j.Caller = m.Caller
 	g, err := c.groupForLocked(m, &j)
 	if err == nil {
 		err = g.join(m, j, answer)
@@ -154,13 +166,22 @@ func (c *Coordinator) joinLocked(j Join, answer waiter[Joined]) (id string, _ er
 // admitLocked gives out an id, which lasts for a session timeout.
 func (c *Coordinator) admitLocked(j Join) (*member, error) {
 	m := &member{Join: Join{Caller: j.Caller, Session: j.Session}}
-	m.Member = fmt.Sprintf("%.64s-%s", j.ClientID, rand.Text())
+	m.Member = j.newID()
 	if err := c.budget.take(j.UID, usage{members: 1, bytes: m.size()}); err != nil {
 		return nil, err
 	}
-	c.members[m.Member] = m
-	c.touchLocked(m)
+	c.registerLocked(m)
 	return m, nil
+}
+
+func (j *Join) newID() string { return fmt.Sprintf("%.64s-%s", j.ClientID, rand.Text()) }
+
+func (c *Coordinator) registerLocked(m *member) {
+	c.members[m.Member] = m
+	if m.Instance != "" {
+		c.static[m.instance()] = m
+	}
+	c.touchLocked(m)
 }
 
 // groupForLocked finds the group that a join is for, or returns one that is not registered yet.
@@ -176,16 +197,18 @@ func (c *Coordinator) groupForLocked(m *member, j *Join) (*group, error) {
 		found = g
 	}
 	if found == nil {
-		found = &group{c: c, name: j.Group, founder: j.UID}
+		found = &group{c: c, name: j.Group, founder: j.UID, membership: mathrand.Uint64() | 1}
 	}
 	return found, nil
 }
 
 func (c *Coordinator) memberLocked(who Caller) (*member, error) {
-	m := c.members[who.Member]
+	m, holder := c.members[who.Member], c.static[who.instance()]
 	switch {
 	case c.closed:
 		return nil, kerr.NotCoordinator
+	case holder != nil && holder != m:
+		return nil, kerr.FencedInstanceID
 	case m == nil || m.Group != who.Group:
 		return nil, kerr.UnknownMemberID
 	case m.UID != who.UID:
@@ -211,8 +234,10 @@ func (c *Coordinator) currentLocked(who Caller, generation int32) (*member, erro
 
 // touchLocked starts a member's session timeout again. A member that waits for an answer cannot send heartbeats, so
 // its timeout starts with the answer.
-func (c *Coordinator) touchLocked(m *member) {
-	m.expiry.set(&c.mu, m.Session, func() {
+func (c *Coordinator) touchLocked(m *member) { c.expireLocked(m, m.Session) }
+
+func (c *Coordinator) expireLocked(m *member, after time.Duration) {
+	m.expiry.set(&c.mu, after, func() {
 		if m.joining == nil && m.syncing == nil {
 			c.removeLocked(m)
 		}
@@ -231,6 +256,8 @@ func (c *Coordinator) forgetLocked(m *member) {
 	m.expiry.stop()
 	m.refuse(kerr.UnknownMemberID)
 	delete(c.members, m.Member)
+	delete(c.static, m.instance())
+	c.unsaveLocked(m)
 	c.budget.add(m.UID, usage{members: -1, bytes: -m.size() - len(m.assignment)})
 	if g := m.group; g != nil {
 		g.members = slices.DeleteFunc(g.members, func(other *member) bool { return other == m })
@@ -265,10 +292,13 @@ func (c *Coordinator) Heartbeat(who Caller, generation int32) error {
 	return err
 }
 
-// Leave removes a member.
+// Leave removes a member. A static one may be named by its instance alone.
 func (c *Coordinator) Leave(who Caller) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if m := c.static[who.instance()]; m != nil && who.Member == "" {
+		who.Member = m.Member
+	}
 	m, err := c.memberLocked(who)
 	if err == nil {
 		c.removeLocked(m)
@@ -295,6 +325,31 @@ func (c *Coordinator) Commit(who Caller, generation int32, topic string) (serial
 		if g != own && (g.hasUser(who.UID) || g.reads(topic)) {
 			return 0, kerr.UnknownMemberID
 		}
+	}
+	c.serial++
+	return c.serial, nil
+}
+
+// Reads tells whether a group of this name has a member that subscribes to a topic.
+func (c *Coordinator) Reads(name, topic string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.readsLocked(name, topic)
+}
+
+func (c *Coordinator) readsLocked(name, topic string) bool {
+	return slices.ContainsFunc(c.groups[name], func(g *group) bool { return g.reads(topic) })
+}
+
+// DeleteOffsets is [Coordinator.Commit] for the removal of offsets, which needs only that no member reads the topic.
+func (c *Coordinator) DeleteOffsets(name, topic string) (serial uint64, _ error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch {
+	case c.closed:
+		return 0, kerr.NotCoordinator
+	case c.readsLocked(name, topic):
+		return 0, kerr.GroupSubscribedToTopic
 	}
 	c.serial++
 	return c.serial, nil

@@ -10,5 +10,8 @@
 // Each generation and each commit gets a serial number from one counter. The caller stores offsets, and uses those
 // numbers to refuse a commit that arrives after a later generation has begun.
 //
+// A static member has an instance name, by which its next process takes its place (static.go). The caller stores the
+// members of each stable generation, from which the next coordinator continues (saved.go).
+//
 // One mutex guards everything. There are no goroutines, and timers only while there are members.
 package group

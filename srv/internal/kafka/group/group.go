@@ -21,9 +21,10 @@ const (
 
 // The methods of a group need the coordinator's mutex.
 type group struct {
-	c       *Coordinator
-	name    string
-	founder uint32 // the user whose limit it counts towards
+	c          *Coordinator
+	name       string
+	founder    uint32 // the user whose limit it counts towards
+	membership uint64 // random, and not 0
 
 	state      state
 	generation int32
@@ -38,6 +39,7 @@ type member struct {
 	group      *group // nil while it has only been given its id
 	assignment []byte
 	expiry     timer
+	saved      bool // under its present id
 	joining    waiter[Joined]
 	syncing    waiter[Synced]
 }
@@ -223,6 +225,7 @@ func (g *group) sync(m *member, assignments map[string][]byte, answer waiter[Syn
 			return err
 		}
 		g.state = stable
+		g.save(g.members...)
 		g.timeout.stop()
 	}
 	m.syncing.answer(Synced{}, kerr.RebalanceInProgress) // an earlier call that the client has given up
@@ -232,7 +235,8 @@ func (g *group) sync(m *member, assignments map[string][]byte, answer waiter[Syn
 	}
 	for _, m := range g.members {
 		if m.syncing != nil {
-			m.syncing.answer(Synced{Assignment: m.assignment, Serial: g.serial, Granted: m.Granted}, nil)
+			synced := Synced{Assignment: m.assignment, Serial: g.serial, Membership: g.membership, Granted: m.Granted}
+			m.syncing.answer(synced, nil)
 			g.c.touchLocked(m)
 		}
 	}
@@ -261,7 +265,7 @@ func (g *group) describe(uid uint32) Description {
 	granted := map[string]bool{}
 	for _, m := range g.members {
 		metadata, _ := m.metadata(g.protocol)
-		d.Members = append(d.Members, Member{m.Member, m.ClientID, m.Host, metadata, m.assignment})
+		d.Members = append(d.Members, Member{m.Member, m.ClientID, m.Host, metadata, m.assignment, m.Instance})
 		for _, topic := range m.Granted {
 			if !granted[topic] {
 				granted[topic], d.Granted = true, append(d.Granted, topic)

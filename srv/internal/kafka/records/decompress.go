@@ -39,41 +39,51 @@ var zstdDecoder = sync.OnceValues(func() (*zstd.Decoder, error) {
 })
 
 // Compressed tells whether the batch needs [Batch.Decompress].
-func (b *Batch) Compressed() bool { return b.Attributes&codecBits != codecNone }
+func (b *Batch) Compressed() bool { return b.Attributes&codecBits != codecNone || b.Magic < magic }
 
-// Decompress replaces the records of a compressed batch. It gives up at dc.MaxKafkaBatchBytes.
+// Decompress replaces the records of a compressed batch or a message set. It gives up at dc.MaxKafkaBatchBytes.
 func (b *Batch) Decompress() error {
 	buf := scratches.Get().(*scratch)
 	defer scratches.Put(buf)
-	var plain []byte
-	var err error
-	switch codec := b.Attributes & codecBits; codec {
+	if b.Magic < magic {
+		return b.convert(buf)
+	}
+	plain, err := buf.decompress(b.Attributes&codecBits, b.Records)
+	if err != nil {
+		return err
+	}
+	b.Records, b.Attributes = bytes.Clone(plain), b.Attributes&^codecBits
+	return nil
+}
+
+// decompress returns a part of buf.
+func (buf *scratch) decompress(codec int16, data []byte) (plain []byte, err error) {
+	switch codec {
 	case codecGzip:
 		var r *gzip.Reader
-		if r, err = gzip.NewReader(bytes.NewReader(b.Records)); err == nil {
+		if r, err = gzip.NewReader(bytes.NewReader(data)); err == nil {
 			plain, err = fill(buf[:], r)
 		}
 	case codecSnappy: // with or without xerial's framing
-		plain, err = xerial.DecodeCapped(buf[:0], b.Records)
+		plain, err = xerial.DecodeCapped(buf[:0], data)
 	case codecLZ4:
-		plain, err = fill(buf[:], lz4.NewReader(&fewReads{bytes.NewReader(b.Records), maxLZ4Reads}))
+		plain, err = fill(buf[:], lz4.NewReader(&fewReads{bytes.NewReader(data), maxLZ4Reads}))
 	case codecZstd:
 		var d *zstd.Decoder
 		if d, err = zstdDecoder(); err == nil {
-			plain, err = d.DecodeAll(b.Records, buf[:0])
+			plain, err = d.DecodeAll(data, buf[:0])
 		}
 	default:
-		return refuse(kerr.UnsupportedCompressionType, "there is no compression codec %d", codec)
+		return nil, refuse(kerr.UnsupportedCompressionType, "there is no compression codec %d", codec)
 	}
 	switch {
 	case len(plain) > dc.MaxKafkaBatchBytes,
 		errors.Is(err, xerial.ErrDstTooSmall), errors.Is(err, zstd.ErrDecoderSizeExceeded):
-		return errTooLarge
+		return nil, errTooLarge
 	case err != nil: // the CRC was right, so it is of no use to send it again
-		return refuse(kerr.InvalidRecord, "the batch does not decompress: %v", err)
+		return nil, refuse(kerr.InvalidRecord, "the batch does not decompress: %v", err)
 	}
-	b.Records, b.Attributes = bytes.Clone(plain), b.Attributes&^codecBits
-	return nil
+	return plain, nil
 }
 
 // fill reads until r ends or buf is full. Unlike io.ReadFull, it tells a short stream from one that is cut off.

@@ -63,9 +63,10 @@ var errTooLarge = refuse(kerr.MessageTooLarge,
 func Parse(data []byte) (*Batch, error) {
 	b := &Batch{}
 	switch {
+	case len(data) > magicAt && data[magicAt] < magic:
+		b.Magic, b.ProducerID, b.Records = int8(data[magicAt]), -1, data
 	case len(data) > magicAt && data[magicAt] != magic:
-		return nil, refuse(kerr.UnsupportedForMessageFormat,
-			"message format %d is not supported; use a client for Kafka 0.11 or later", data[magicAt])
+		return nil, refuse(kerr.UnsupportedForMessageFormat, "message format %d is not supported", data[magicAt])
 	case len(data) < HeaderBytes || b.ReadFrom(data) != nil || int(b.Length) < HeaderBytes-lengthEnd:
 		return nil, refuse(kerr.CorruptMessage, "the batch is cut off")
 	case int(b.Length) != len(data)-lengthEnd:
@@ -117,7 +118,7 @@ func (b *Batch) read(record []byte, index int32, m *message.Message) error {
 	m.Key, m.Value = r.VarintBytes(), r.VarintBytes()
 	headers := r.Varint()
 	if headers > dc.MaxTopicHeaderBytes {
-		return refuse(kerr.MessageTooLarge, "the headers of record %d exceed %d bytes (MaxTopicHeaderBytes)",
+		return refuse(kerr.InvalidRecord, "record %d has more than %d headers (MaxTopicHeaderBytes)",
 			index+1, dc.MaxTopicHeaderBytes)
 	}
 	for ; headers > 0 && r.Ok(); headers-- {

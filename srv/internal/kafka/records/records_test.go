@@ -161,7 +161,7 @@ func TestBadBatchesGetKafkasErrors(t *testing.T) {
 		data []byte
 		want error
 	}{
-		"magic 1":       {(&kmsg.MessageV1{Magic: 1}).AppendTo(nil), kerr.UnsupportedForMessageFormat},
+		"magic 3":       {(&kmsg.MessageV1{Magic: 3}).AppendTo(nil), kerr.UnsupportedForMessageFormat},
 		"nothing":       {nil, kerr.CorruptMessage},
 		"cut off":       {good[:len(good)-1], kerr.CorruptMessage},
 		"a wrong bit":   {append(bytes.Clone(good[:len(good)-1]), 0x81), kerr.CorruptMessage},

@@ -31,9 +31,27 @@ func NewWriter(buf []byte, offset uint64, compacted bool) *Writer {
 	}
 }
 
+// WriterFor is [NewWriter] with the newest format that the clients of a version of Fetch know.
+func WriterFor(version int16, buf []byte, offset uint64, compacted bool) *Writer {
+	if format := int8(version / 2); format < magic { // magic 1 came with version 2, and magic 2 with version 4
+		return &Writer{buf: buf, compacted: compacted, header: kmsg.RecordBatch{Magic: format}}
+	}
+	return NewWriter(buf, offset, compacted)
+}
+
+// Count returns how many messages were added.
+func (w *Writer) Count() int { return int(w.header.NumRecords) }
+
+func (w *Writer) nullValue(m *message.Message) bool {
+	return m.Flags&message.NullValue != 0 || w.compacted && m.Deletes()
+}
+
 // Add appends a message. It returns false instead if the buffer would exceed limitBytes, or if the message's offset is
 // too far from the first.
 func (w *Writer) Add(m *message.Message, limitBytes int) bool {
+	if w.header.Magic < magic {
+		return w.addLegacy(m, limitBytes)
+	}
 	base, firstMs := w.base, w.header.FirstTimestamp
 	if w.header.NumRecords == 0 {
 		base, firstMs = m.Offset, m.Timestamp()
@@ -42,7 +60,6 @@ func (w *Writer) Add(m *message.Message, limitBytes int) bool {
 		return false
 	}
 	delta, deltaMs := int32(m.Offset-base), m.Timestamp()-firstMs
-	nullValue := m.Flags&message.NullValue != 0 || w.compacted && m.Deletes()
 	size := 1 + kbin.VarlongLen(deltaMs) + kbin.VarintLen(delta) + fieldBytes(len(m.Key)) + fieldBytes(len(m.Value)) +
 		kbin.VarintLen(int32(len(m.Headers)))
 	for _, h := range m.Headers {
@@ -53,7 +70,7 @@ func (w *Writer) Add(m *message.Message, limitBytes int) bool {
 	}
 	buf := append(kbin.AppendVarint(w.buf, int32(size)), 0)
 	buf = kbin.AppendVarint(kbin.AppendVarlong(buf, deltaMs), delta)
-	buf = appendField(appendField(buf, m.Key, !m.HasKey()), m.Value, nullValue)
+	buf = appendField(appendField(buf, m.Key, !m.HasKey()), m.Value, w.nullValue(m))
 	buf = kbin.AppendVarint(buf, int32(len(m.Headers)))
 	for _, h := range m.Headers {
 		buf = appendField(appendField(buf, h.Name, false), h.Value, h.Null)
@@ -77,6 +94,9 @@ func appendField[S string | []byte](dst []byte, s S, null bool) []byte {
 // Finish returns the buffer. The batch covers the offsets before next, even if it has no records, so that a consumer
 // gets past those that compaction has removed. There is no batch if it would cover no offset.
 func (w *Writer) Finish(next uint64) []byte {
+	if w.header.Magic < magic {
+		return w.buf
+	}
 	if next <= w.base {
 		return w.buf[:w.start]
 	}
