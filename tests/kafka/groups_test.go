@@ -22,16 +22,7 @@ const groupPartitions = 6
 
 func TestGroups(t *testing.T) {
 	c := start(t)
-	// Otherwise the cluster may move the leadership to spread its load, and members would have to join again.
-	c.Run(t, "group", "move", "topic/0", "--leader", "n2")
-	cl := c.client(t)
-	waitUntil(t, func() error {
-		found, err := (&kmsg.FindCoordinatorRequest{CoordinatorKey: "any"}).RequestWith(soon(t), cl)
-		if err == nil && found.NodeID != 2 {
-			return fmt.Errorf("the coordinator is %+v", found)
-		}
-		return err
-	})
+	c.pinCoordinator(t)
 	t.Run("together", func(t *testing.T) {
 		for name, test := range map[string]func(*testing.T){
 			"eager":       func(t *testing.T) { membersShare(t, c, "eager", kgo.RangeBalancer()) },
@@ -45,6 +36,19 @@ func TestGroups(t *testing.T) {
 		}
 	})
 	t.Run("failover", func(t *testing.T) { coordinatorIsKilled(t, c) })
+}
+
+// pinCoordinator keeps the cluster from moving the role to spread its load, which would fail a request.
+func (c *cluster) pinCoordinator(t *testing.T) {
+	c.Run(t, "group", "move", "topic/0", "--leader", "n2")
+	cl := c.client(t)
+	waitUntil(t, func() error {
+		found, err := (&kmsg.FindCoordinatorRequest{CoordinatorKey: "any"}).RequestWith(soon(t), cl)
+		if err == nil && found.NodeID != 2 {
+			return fmt.Errorf("the coordinator is %+v", found)
+		}
+		return err
+	})
 }
 
 // waitUntil polls until check returns nil.
