@@ -20,11 +20,17 @@ func (w world) successor(saved map[string]*command.KafkaMember, all ...*consumer
 	}
 }
 
+func (w world) used() usage {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.budget.all
+}
+
 func TestARestoredGroupGoesOnWithItsGeneration(t *testing.T) {
 	inWorld(t, func(w world) {
 		leader, follower := w.pair()
 		w.successor(w.TakeUnsaved(), leader, follower)
-		w.equal(leader.w.budget.all, w.budget.all)
+		w.equal(leader.w.used(), w.used())
 		time.Sleep(2 * session)
 		w.is(leader.heartbeat(), nil)
 		w.equal(follower.join().joined.Leader, leader.Member)
