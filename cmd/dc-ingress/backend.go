@@ -9,6 +9,7 @@ import (
 	"math"
 	"net"
 	"net/http"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -26,13 +27,17 @@ import (
 const (
 	dialTimeout      = 2 * time.Second
 	handshakeTimeout = 3 * time.Second // with the proxy of a private task
-	answerTimeout    = time.Minute     // from the end of a request to the header of its response
+	answerTimeout    = time.Minute     // from the end of a request to the header of its response, by default
 	// silenceTimeout is how long a node may leave a request without a body unacknowledged.
 	silenceTimeout = 3 * time.Second
 
 	maxIdle     = 256 // connections to one task
 	idleFor     = 30 * time.Second
 	maxInterims = 8 // responses 1xx before the final one
+
+	// A request that cannot be repeated takes only a connection that has been idle for less than recentlyUsed, and only
+	// once the task has left one open for provenIdle.
+	recentlyUsed, provenIdle = 100 * time.Millisecond, 200 * time.Millisecond
 )
 
 // keepAlive notices a node that has died while a request waits for it.
@@ -48,6 +53,7 @@ type backendKey struct {
 type backend struct {
 	backendKey
 	avoidUntil atomic.Pointer[time.Time]
+	keepsIdle  atomic.Bool // see provenIdle
 
 	mu      sync.Mutex
 	idle    []*connection // the one that was used last is last
@@ -65,7 +71,7 @@ type connection struct {
 	out     *bufio.Writer
 
 	unacknowledged time.Duration // as it is set on the socket
-	idleSince      time.Time
+	idleSince      time.Time     // zero during its first request
 }
 
 func (b *backend) dial(ctx context.Context, client *proxy.Client) (*connection, error) {
@@ -106,6 +112,19 @@ func (b *backend) takeIdle() *connection {
 		}
 		c.close()
 	}
+}
+
+// staysOpen tells whether the task's idle timeout, which is not known, is too far off to end while a request is on its
+// way. Until the task has kept a connection for provenIdle, it waits to see whether it keeps this one.
+func (c *connection) staysOpen() bool {
+	if c.backend.keepsIdle.Load() {
+		return time.Since(c.idleSince) < recentlyUsed
+	}
+	_ = c.socket.SetReadDeadline(c.idleSince.Add(provenIdle))
+	if _, err := c.in.Peek(1); errors.Is(err, os.ErrDeadlineExceeded) && c.isQuiet() {
+		c.backend.keepsIdle.Store(true)
+	}
+	return false
 }
 
 func (c *connection) isQuiet() (quiet bool) {
@@ -166,8 +185,8 @@ func limitUnacknowledged(c syscall.RawConn, d time.Duration) (err error) {
 }
 
 // roundTrip takes over the connection. If the request is safe to repeat, it gives up early on a silent node.
-func (c *connection) roundTrip(r *http.Request, safe bool) (response *http.Response, err error) {
-	limit := stallTimeout
+func (c *connection) roundTrip(x *exchange, r *http.Request, safe bool) (response *http.Response, err error) {
+	limit := min(max(stallTimeout, x.route.timeout), math.MaxInt32*time.Millisecond)
 	if safe {
 		limit = silenceTimeout
 	}
@@ -175,18 +194,18 @@ func (c *connection) roundTrip(r *http.Request, safe bool) (response *http.Respo
 		c.unacknowledged = limit
 	}
 	c.limit.N = MaxHeaderBytes
-	body := &responseBody{c: c, unwatch: context.AfterFunc(r.Context(), c.close)}
+	body := &responseBody{c: c, x: x, unwatch: context.AfterFunc(r.Context(), c.close)}
 	if r.Body == nil {
-		_ = c.socket.SetReadDeadline(time.Now().Add(answerTimeout))
-		err = c.write(r)
+		_ = c.socket.SetReadDeadline(time.Now().Add(x.route.timeout))
+		err = x.writeRequest(c.out, r.Header)
 	} else { // a task may answer before it has read the body
-		body.upload = startUpload(c, r)
+		x.upload = startUpload(c, x, r.Header)
 	}
 	if err == nil {
 		response, err = c.readHeader(r)
 	}
-	if body.upload != nil {
-		err = body.upload.answered(err)
+	if x.upload != nil {
+		err = x.upload.answered(err)
 	}
 	if err != nil {
 		body.Close()
@@ -201,13 +220,6 @@ func (c *connection) roundTrip(r *http.Request, safe bool) (response *http.Respo
 	body.Reader, body.reusable, body.complete = response.Body, !response.Close, response.Body == http.NoBody
 	response.Body = body
 	return response, nil
-}
-
-func (c *connection) write(r *http.Request) error {
-	if err := r.Write(c.out); err != nil {
-		return err
-	}
-	return c.out.Flush()
 }
 
 func (c *connection) readHeader(r *http.Request) (*http.Response, error) {
@@ -227,63 +239,11 @@ func (c *connection) readHeader(r *http.Request) (*http.Response, error) {
 	return nil, errors.New("too many interim responses")
 }
 
-// An upload is a request that is being written while its response is awaited.
-type upload struct {
-	io.ReadCloser // its body
-
-	mu         sync.Mutex
-	bodyFailed bool
-	hasAnswer  bool
-	complete   bool
-}
-
-func startUpload(c *connection, r *http.Request) *upload {
-	u, sent := &upload{ReadCloser: r.Body}, *r
-	sent.Body = u
-	go func() {
-		err := c.write(&sent)
-		u.mu.Lock()
-		defer u.mu.Unlock()
-		if u.complete = err == nil; u.bodyFailed {
-			c.close()
-		} else if !u.hasAnswer { // a task that has refused the rest may still have said why
-			_ = c.socket.SetReadDeadline(time.Now().Add(answerTimeout))
-		}
-	}()
-	return u
-}
-
-func (u *upload) Read(p []byte) (int, error) {
-	n, err := u.ReadCloser.Read(p)
-	if err != nil && err != io.EOF {
-		u.mu.Lock()
-		defer u.mu.Unlock()
-		u.bodyFailed = true
-	}
-	return n, err
-}
-
-// answered is told how the wait for the response has ended, and returns the cause of a failure.
-func (u *upload) answered(err error) error {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	if u.hasAnswer = true; err != nil && u.bodyFailed {
-		return errRequestBody
-	}
-	return err
-}
-
-func (u *upload) isComplete() bool {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	return u.complete
-}
-
 // A responseBody gives its connection back when it is closed, if nothing of the exchange is left on it.
 type responseBody struct {
 	io.Reader
 	c                  *connection
-	upload             *upload     // nil if the request has no body
+	x                  *exchange
 	unwatch            func() bool // returns false if the client has left, and after the first call
 	reusable, complete bool
 	closed             atomic.Bool
@@ -298,7 +258,7 @@ func (b *responseBody) Read(p []byte) (int, error) {
 func (b *responseBody) Close() error {
 	switch c := b.c; {
 	case b.closed.Swap(true):
-	case b.unwatch() && b.reusable && b.complete && c.in.Buffered() == 0 && (b.upload == nil || b.upload.isComplete()):
+	case b.unwatch() && b.complete && (b.x.upload == nil || b.x.finishUpload()) && b.reusable && c.in.Buffered() == 0:
 		c.backend.putIdle(c)
 	default:
 		c.close()

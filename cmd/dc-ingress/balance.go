@@ -30,12 +30,19 @@ func (s *server) RoundTrip(r *http.Request) (*http.Response, error) {
 	safe := r.Body == nil &&
 		(r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodOptions)
 	for sends := 1; ; sends++ {
-		c, err := s.connect(ctx, x)
+		// A repetition gets a new connection, since the task may be closing all its idle ones.
+		c, err := s.connect(ctx, x, func(idle *connection) bool { return sends == 1 && (safe || idle.staysOpen()) })
 		if err != nil {
 			return nil, err
 		}
-		response, err := c.roundTrip(r, safe)
+		reused := !c.idleSince.IsZero()
+		response, err := c.roundTrip(x, r, safe)
+		if err == nil && safe && reused && response.StatusCode == http.StatusRequestTimeout {
+			response.Body.Close() // some servers say that when they close an idle connection
+			continue
+		}
 		if err == nil {
+			x.announced = response.ContentLength
 			if response.StatusCode == http.StatusSwitchingProtocols { // it is written past the exchange
 				x.status = response.StatusCode
 			}
@@ -50,7 +57,7 @@ func (s *server) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 // connect returns a connection to one of the route's tasks, by the latest table.
-func (s *server) connect(ctx context.Context, x *exchange) (*connection, error) {
+func (s *server) connect(ctx context.Context, x *exchange, usable func(idle *connection) bool) (*connection, error) {
 	deadline := time.Now().Add(findTimeout)
 	for last := errNoTask; ; {
 		t := s.table.Load()
@@ -58,7 +65,10 @@ func (s *server) connect(ctx context.Context, x *exchange) (*connection, error) 
 			b := r.pick()
 			x.route, x.task = r, b.address
 			if c := b.takeIdle(); c != nil {
-				return c, nil
+				if usable(c) {
+					return c, nil
+				}
+				c.stream.Close() // the task may serve only one connection at a time
 			}
 			c, err := b.dial(ctx, s.client.Load())
 			if err == nil || ctx.Err() != nil {

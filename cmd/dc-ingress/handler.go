@@ -15,6 +15,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"golang.org/x/net/http/httpguts"
 )
 
 const challengePath = "/.well-known/acme-challenge/"
@@ -28,10 +30,13 @@ const statusClientGone = 499
 type exchange struct {
 	http.ResponseWriter
 	request    *http.Request
-	host, path string // by which the route is found
-	route      *route // nil if there is none
-	task       string // the address of the last one that was tried
+	host, path string       // by which the route is found
+	route      *route       // nil if there is none
+	task       string       // the address of the last one that was tried
+	body       *requestBody // nil if the request has none
+	upload     *upload      // nil until a task is sent that
 	status     int
+	announced  int64 // the length of the task's response, if that is known
 	bytes      int64
 	err        error
 }
@@ -52,10 +57,8 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Connection", "close")
 	}
 	if r.ContentLength != 0 {
-		body := newRequestBody(w, r.Body)
-		defer body.end()
-		r = r.WithContext(r.Context())
-		r.Body = body
+		x.body = newRequestBody(w, r.Body)
+		defer x.endBody()
 	}
 	h := s.table.Load().hosts[x.host]
 	var plain bool
@@ -63,12 +66,14 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch x.route = h.match(x.path); {
 	case !plain || r.Method == http.MethodConnect:
 		http.Error(x, "the ingress takes only paths without . and ..", http.StatusBadRequest)
+	case !httpguts.ValidHeaderFieldName(r.Method) || !httpguts.ValidHostHeader(r.Host): // HTTP/2 lets them through
+		http.Error(x, "the method or the host is malformed", http.StatusBadRequest)
 	case s.answerChallenge(x, h):
 	case x.route == nil:
 		http.Error(x, "the ingress has no route for this host and path", http.StatusNotFound)
 	case h.source != "" && r.TLS == nil:
 		target := "https://" + strings.TrimSuffix(x.host+":"+strconv.Itoa(s.tlsPort), ":443")
-		http.Redirect(x, r, target+r.URL.RequestURI(), http.StatusPermanentRedirect)
+		http.Redirect(x, r, target+requestTarget(r.URL), http.StatusPermanentRedirect)
 	case requests > MaxRequests:
 		http.Error(x, "the ingress has too many requests (MaxRequests)", http.StatusServiceUnavailable)
 	default:
@@ -105,7 +110,7 @@ func (s *server) answerChallenge(x *exchange, h *host) bool {
 
 func (s *server) reverseProxy() httputil.ReverseProxy {
 	return httputil.ReverseProxy{
-		Rewrite: rewrite, Transport: s, BufferPool: new(buffers), ErrorLog: log.New(s.log, "", 0),
+		Rewrite: rewrite, Transport: s, BufferPool: &copyBuffers, ErrorLog: log.New(s.log, "", 0),
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) { w.(*exchange).fail(r, err) },
 	}
 }
@@ -119,12 +124,12 @@ func rewrite(p *httputil.ProxyRequest) {
 		}
 	}
 	// Another protocol, such as h2c, would carry requests that the ingress does not see.
-	if upgrade := header["Upgrade"]; upgrade != nil && !strings.EqualFold(upgrade[0], "websocket") {
+	upgrade := header["Upgrade"]
+	if upgrade != nil && (!strings.EqualFold(upgrade[0], "websocket") || p.Out.Body != nil) {
 		delete(header, "Upgrade")
 		delete(header, "Connection")
 	}
 	delete(header, "Expect") // the client is told to continue when a task has taken the connection
-	p.Out.URL.RawQuery = p.In.URL.RawQuery
 	client, _, _ := net.SplitHostPort(p.In.RemoteAddr)
 	values := []string{client, p.In.Host, "http"}
 	if p.In.TLS != nil {
@@ -165,7 +170,16 @@ func (x *exchange) Unwrap() http.ResponseWriter { return x.ResponseWriter }
 
 func (x *exchange) WriteHeader(status int) {
 	x.status = status
+	early := x.isUploading()
+	if early && x.request.ProtoMajor == 1 {
+		// Otherwise net/http would now discard the rest of the body, or later take it for the next request.
+		_ = http.NewResponseController(x.ResponseWriter).EnableFullDuplex()
+		x.Header().Set("Connection", "close")
+	}
 	x.ResponseWriter.WriteHeader(status)
+	if early {
+		_ = x.FlushError()
+	}
 }
 
 func (x *exchange) Write(b []byte) (n int, err error) {
@@ -174,6 +188,9 @@ func (x *exchange) Write(b []byte) (n int, err error) {
 	}
 	err = x.unstalled(func() error { n, err = x.ResponseWriter.Write(b); return err })
 	x.bytes += int64(n)
+	if err == nil && x.bytes < x.announced { // ReverseProxy flushes only a body of unknown length
+		err = x.FlushError()
+	}
 	return n, err
 }
 
@@ -192,54 +209,9 @@ func (x *exchange) unstalled(write func() error) error {
 	return write()
 }
 
-var errRequestBody = errors.New("the body of the request is incomplete")
-
-// A requestBody gives up on a client that stalls. It may be read after its handler has ended.
-type requestBody struct {
-	body io.Reader
-
-	mu      sync.Mutex
-	control *http.ResponseController // nil after the body's or the handler's end
-}
-
-func newRequestBody(w http.ResponseWriter, body io.Reader) *requestBody {
-	b := &requestBody{body: body, control: http.NewResponseController(w)}
-	b.extend() // the server itself reads a body that no task wants
-	return b
-}
-
-func (b *requestBody) extend() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.control != nil {
-		_ = b.control.SetReadDeadline(time.Now().Add(stallTimeout))
-	}
-}
-
-func (b *requestBody) Read(p []byte) (int, error) {
-	b.extend()
-	n, err := b.body.Read(p)
-	if err != nil {
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		if err == io.EOF && b.control != nil {
-			_ = b.control.SetReadDeadline(time.Time{})
-		}
-		b.control = nil
-	}
-	return n, err
-}
-
-// Close leaves the body to the server.
-func (*requestBody) Close() error { return nil }
-
-func (b *requestBody) end() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.control = nil
-}
-
 const bufferBytes = 32 << 10
+
+var copyBuffers buffers
 
 type buffers struct{ pool sync.Pool }
 

@@ -61,6 +61,7 @@ type certificate struct {
 type route struct {
 	host, path, job string
 	backends        []*backend
+	timeout         time.Duration // see answerTimeout
 	*counters
 }
 
@@ -132,6 +133,7 @@ func (s *server) rebuild() {
 		h := cmp.Or(t.hosts[sent.Host], &host{})
 		t.hosts[sent.Host], h.source = h, cmp.Or(h.source, sent.Certificate)
 		r := &route{host: sent.Host, path: sent.Path, job: sent.Job, counters: new(counters)}
+		r.timeout = cmp.Or(sent.Timeout, answerTimeout)
 		if before := old.hosts[r.host].match(r.path); before != nil && before.path == r.path && before.job == r.job {
 			r.counters = before.counters
 		}

@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"gopkg.in/yaml.v3"
 
@@ -28,6 +29,8 @@ type Route struct {
 	Path   string // clean; it matches itself and the paths below it
 	Port   string // a name in Spec.Ports; empty for the first
 	Secret string // the name of the secret with the host's key and certificates; may be empty
+
+	Timeout time.Duration // for a task to begin its answer; 0 for the default
 }
 
 var (
@@ -53,11 +56,16 @@ func (s *Spec) ingress() value {
 // fields are bound to r, like the keys of a spec.
 func (r *Route) fields() []key {
 	unchecked := func(string) error { return nil }
+	timeout := duration(&r.Timeout, time.Second)
+	if r.Timeout == 0 {
+		timeout.get = func() []string { return []string{""} }
+	}
 	return []key{
 		{"host", text(&r.Host, unchecked), "the host name of the requests"},
 		{"path", text(&r.Path, unchecked), "their path, or a directory above it; by default /"},
 		{"port", text(&r.Port, unchecked), "the name of the port that gets them; by default the first"},
 		{"secret", text(&r.Secret, policy.CheckSecretName), "a secret with the host's key and certificates, in PEM"},
+		{"timeout", timeout, "how long a task may take to begin its answer; by default 1m"},
 	}
 }
 

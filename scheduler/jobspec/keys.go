@@ -54,7 +54,7 @@ func (s *Spec) keys() []key {
 		{"egress", boolean(&s.Egress), "a private task may use TCP and DNS outside the cluster"},
 		{
 			"ingress", s.ingress(),
-			"the HTTP requests that the ingress sends here: {host, path, port, secret}, or a list",
+			"the HTTP requests that the ingress sends here: {host, path, port, secret, timeout}, or a list",
 		},
 		{"workdir", text(&s.Workdir, checkAbsolute), "where a task starts: a directory of /dc/data, or of its image"},
 		{"tmpfs", s.tmpfs(), "directories of an image that are empty and in memory"},

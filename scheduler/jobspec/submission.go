@@ -127,6 +127,17 @@ func (s *Submission) CheckFormat013(format013 dc.Gate) error {
 	return nil
 }
 
+// CheckFormat014 refuses a spec that release 0.13 cannot read while the gate of 0.14 is shut.
+func (s *Submission) CheckFormat014(format014 dc.Gate) error {
+	shut := format014.Check()
+	for _, r := range s.Spec.Ingress {
+		if shut != nil && r.Timeout != 0 {
+			return dc.Errorf(dc.Unsupported, "job.parse", "", "ingress: timeout: %w", shut)
+		}
+	}
+	return nil
+}
+
 var unitB = regexp.MustCompile(`(?i)[0-9.] ?B$`)
 
 // noteSize remembers a size that release 0.12 does not read.

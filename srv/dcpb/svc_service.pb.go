@@ -226,8 +226,9 @@ type SvcRoute struct {
 	Host          string                 `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
 	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	Secret        string                 `protobuf:"bytes,3,opt,name=secret,proto3" json:"secret,omitempty"`
-	Subject       uint32                 `protobuf:"varint,4,opt,name=subject,proto3" json:"subject,omitempty"`            // the user who has named the secret
-	Endpoints     []uint32               `protobuf:"varint,5,rep,packed,name=endpoints,proto3" json:"endpoints,omitempty"` // positions in SvcService.endpoints, which may have been cut short
+	Subject       uint32                 `protobuf:"varint,4,opt,name=subject,proto3" json:"subject,omitempty"`                      // the user who has named the secret
+	Endpoints     []uint32               `protobuf:"varint,5,rep,packed,name=endpoints,proto3" json:"endpoints,omitempty"`           // positions in SvcService.endpoints, which may have been cut short
+	TimeoutMs     int64                  `protobuf:"varint,6,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"` // 0 for the default
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -297,6 +298,13 @@ func (x *SvcRoute) GetEndpoints() []uint32 {
 	return nil
 }
 
+func (x *SvcRoute) GetTimeoutMs() int64 {
+	if x != nil {
+		return x.TimeoutMs
+	}
+	return 0
+}
+
 var File_svc_service_proto protoreflect.FileDescriptor
 
 const file_svc_service_proto_rawDesc = "" +
@@ -317,13 +325,15 @@ const file_svc_service_proto_rawDesc = "" +
 	"\tendpoints\x18\x04 \x03(\v2\x14.dc.work.v1.EndpointR\tendpoints\x12\x14\n" +
 	"\x05ports\x18\x05 \x03(\tR\x05ports\x12'\n" +
 	"\x06routes\x18\x06 \x03(\v2\x0f.dc.v1.SvcRouteR\x06routes\x12\x10\n" +
-	"\x03job\x18\a \x01(\x04R\x03job\"\x82\x01\n" +
+	"\x03job\x18\a \x01(\x04R\x03job\"\xa1\x01\n" +
 	"\bSvcRoute\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x16\n" +
 	"\x06secret\x18\x03 \x01(\tR\x06secret\x12\x18\n" +
 	"\asubject\x18\x04 \x01(\rR\asubject\x12\x1c\n" +
-	"\tendpoints\x18\x05 \x03(\rR\tendpoints2>\n" +
+	"\tendpoints\x18\x05 \x03(\rR\tendpoints\x12\x1d\n" +
+	"\n" +
+	"timeout_ms\x18\x06 \x01(\x03R\ttimeoutMs2>\n" +
 	"\x03Svc\x127\n" +
 	"\x05Watch\x12\x16.dc.v1.SvcWatchRequest\x1a\x14.dc.v1.SvcWatchReply0\x01B\x14Z\x12missingos/srv/dcpbb\x06proto3"
 

@@ -41,6 +41,9 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 	if err == nil {
 		err = accepted.CheckFormat013(s.cfg.Formats.Gate(dc.Format013))
 	}
+	if err == nil {
+		err = accepted.CheckFormat014(s.cfg.Formats.Gate(dc.Format014))
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -22,6 +22,7 @@ func addRoutes(s *dcpb.SvcService, v *scheduler.Version, first int) {
 		if at < 0 {
 			at, s.Routes = len(s.Routes), append(s.Routes, &dcpb.SvcRoute{
 				Host: r.Host, Path: r.Path, Secret: r.Secret, Subject: placed(v).Delegation.GetSubject(),
+				TimeoutMs: r.Timeout.Milliseconds(),
 			})
 		}
 		if endpoint := first + v.Port(r.Port); first >= 0 && endpoint < len(s.Endpoints) {

@@ -29,6 +29,7 @@ type Route struct {
 	JobID       uint64
 	Certificate string // the Name of the host's, if a spec names a secret
 	Endpoints   []Endpoint
+	Timeout     time.Duration `json:",omitempty"` // for a task to begin its answer; 0 for the default
 }
 
 // A Certificate is a key and its chain. One that has only a name is no longer needed.

@@ -3,6 +3,7 @@ package builtin
 import (
 	"context"
 	"slices"
+	"time"
 
 	"missingos/scheduler/driver/network"
 	"missingos/scheduler/driver/proxy"
@@ -43,6 +44,7 @@ func ingressRoutes(services []*dcpb.SvcService) (routes []proxy.Route, secrets [
 			}
 			owners[r.Host] = s.Uid
 			route := proxy.Route{Host: r.Host, Path: r.Path, Job: s.Name, JobID: s.Job}
+			route.Timeout = time.Duration(r.TimeoutMs) * time.Millisecond
 			if secret := (network.Secret{Name: r.Secret, User: r.Subject}); r.Secret != "" {
 				if route.Certificate = secret.Certificate(); !slices.Contains(secrets, secret) {
 					secrets = append(secrets, secret)
