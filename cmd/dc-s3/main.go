@@ -93,6 +93,7 @@ func serve(ctx context.Context, cfg gateway.Config) error {
 			_, _ = unix.Poll([]unix.PollFd{{Fd: int32(mounts), Events: unix.POLLPRI}}, -1)
 		}
 	}()
+	go server.SweepUploads(ctx) // it may be cut off at any point
 	cfg.Log.Info("serving S3", "address", listener.Addr(), "tls", !cfg.NoTLS, "version", version)
 	return server.Serve(ctx, listener)
 }

@@ -3,6 +3,7 @@ package gateway
 import (
 	"cmp"
 	"context"
+	"encoding/xml"
 	"errors"
 	"io"
 	"os"
@@ -37,6 +38,10 @@ func (s *store) ListBuckets(
 ) (s3response.ListAllMyBucketsResult, error) {
 	return answer(ctx, s, "", func(r *request) (out s3response.ListAllMyBucketsResult, _ error) {
 		out.Owner.ID, out.Owner.DisplayName, out.Prefix = strconv.Itoa(r.user.UID), r.user.Name, in.Prefix
+		wanted := string(r.http.QueryArgs().Peek("bucket-region"))
+		if wanted != "" && wanted != r.http.UserValue(string(utils.ContextKeyRegion)) {
+			return out, nil
+		}
 		root, err := r.data.open(bucketsDir, unix.O_DIRECTORY)
 		if err != nil {
 			return out, err
@@ -87,6 +92,10 @@ func (s *store) CreateBucket(ctx context.Context, in *s3.CreateBucketInput, acl 
 		return err
 	}
 	err = s.serve(ctx, "", func(r *request) error {
+		var config struct{ Location, Bucket *struct{} } // versitygw does not pass them on
+		if xml.Unmarshal(r.http.Request.Body(), &config) == nil && (config.Location != nil || config.Bucket != nil) {
+			return notImplemented("Directory buckets are not supported.")
+		}
 		root, err := r.data.open(bucketsDir, unix.O_PATH|unix.O_DIRECTORY)
 		if err != nil {
 			return err

@@ -3,6 +3,7 @@ package gateway
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"mime"
@@ -14,7 +15,6 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
 	"github.com/versity/versitygw/backend"
 	"github.com/versity/versitygw/s3err"
-	"github.com/versity/versitygw/s3response"
 )
 
 func (s *store) GetObject(ctx context.Context, in *s3.GetObjectInput) (*s3.GetObjectOutput, error) {
@@ -29,6 +29,13 @@ func (s *store) GetObject(ctx context.Context, in *s3.GetObjectInput) (*s3.GetOb
 		out, err := o.get(in, r.header("If-Range"))
 		if err != nil {
 			r.http.Response.Header.Set("ETag", o.ETag) // a 304 must have it
+			if refusal, ok := errors.AsType[s3err.S3Error](err); ok && refusal.StatusCode() == http.StatusNotModified {
+				for name, value := range map[string]string{"Cache-Control": o.Cache, "Expires": o.Expires} {
+					if value != "" {
+						r.http.Response.Header.Set(name, value)
+					}
+				}
+			}
 			o.Close()
 		}
 		return out, err
@@ -148,24 +155,6 @@ func (s *store) HeadObject(ctx context.Context, in *s3.HeadObjectInput) (*s3.Hea
 		ContentLength: got.ContentLength, ContentRange: got.ContentRange, PartsCount: got.PartsCount,
 		TagCount: got.TagCount, ChecksumType: got.ChecksumType,
 	}, checksumOf(got, ""))), nil
-}
-
-func (s *store) GetObjectAttributes(
-	ctx context.Context, in *s3.GetObjectAttributesInput,
-) (out s3response.GetObjectAttributesResponse, _ error) {
-	head, err := s.HeadObject(ctx, &s3.HeadObjectInput{
-		Bucket: in.Bucket, Key: in.Key, VersionId: in.VersionId, Range: new(""),
-		ChecksumMode: types.ChecksumModeEnabled,
-	})
-	if err != nil {
-		return out, err
-	}
-	out.ETag, out.ObjectSize = backend.TrimEtag(head.ETag), head.ContentLength
-	out.LastModified, out.StorageClass = head.LastModified, types.StorageClassStandard
-	if sum := checksumOf(head, ""); sum.Algorithm != "" {
-		out.Checksum = new(withChecksum(types.Checksum{ChecksumType: head.ChecksumType}, sum))
-	}
-	return out, nil
 }
 
 // withStored runs do on an object whose ETag does not matter.

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/valyala/fasthttp"
 	"github.com/versity/versitygw/backend"
 	"github.com/versity/versitygw/s3err"
 	"golang.org/x/sync/singleflight"
@@ -49,6 +50,8 @@ type properties struct {
 	Expires     string            `json:"expires,omitempty"`
 	Metadata    map[string]string `json:"metadata,omitempty"`
 	Tags        map[string]string `json:"tags,omitempty"`
+	// Raw has the values that are not UTF-8 once more, by their headers. A string of JSON cannot hold them.
+	Raw map[string][]byte `json:"raw,omitempty"`
 }
 
 // complete adds the tags of a request and the metadata in its query, and drops the encoding that only its transfer had.
@@ -61,6 +64,7 @@ func (p properties) complete(ctx context.Context, tagging string) (properties, e
 		p.Metadata = maps.Collect(maps.All(p.Metadata))
 		maps.Copy(p.Metadata, more)
 	}
+	p.joinRepeated(&ctx.(*fasthttp.RequestCtx).Request.Header)
 	var encodings []string
 	for name := range strings.SplitSeq(p.Encoding, ",") {
 		if strings.TrimSpace(name) != "aws-chunked" {
@@ -68,6 +72,9 @@ func (p properties) complete(ctx context.Context, tagging string) (properties, e
 		}
 	}
 	p.Encoding = strings.TrimSpace(strings.Join(encodings, ","))
+	if err := p.preserve(); err != nil {
+		return p, err
+	}
 	p.Tags, err = backend.ParseObjectTags(tagging)
 	return p, err
 }
@@ -103,6 +110,7 @@ func (r *request) openStored(dir file, key string) (_ *object, err error) {
 	}
 	if o.st, err = o.stat(""); err == nil {
 		o.record, err = parseJSON[record](r.store.records.read(o.file, o.st))
+		o.restore()
 	}
 	if strings.HasSuffix(key, "/") && o.ETag != "" { // a directory is an object only if it was put as one
 		o.st.Size = 0

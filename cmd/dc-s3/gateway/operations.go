@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"net/http"
 	"net/url"
 	"slices"
 	"strings"
@@ -33,14 +34,17 @@ type operation struct {
 const (
 	copySource = "x-amz-copy-source"
 
-	checksumOptions = "x-amz-checksum-* x-amz-sdk-checksum-algorithm x-amz-trailer "
-	// The manual says that an upload's ACL and storage class are ignored.
+	checksumOptions  = "x-amz-checksum-* x-amz-sdk-checksum-algorithm x-amz-trailer "
+	algorithmOptions = "x-amz-checksum-algorithm x-amz-checksum-type x-amz-sdk-checksum-algorithm "
+	// checkValue takes only the ACL and the storage class that every object has.
 	grantOptions    = "x-amz-acl x-amz-grant-* "
 	propertyOptions = grantOptions + "x-amz-storage-class x-amz-meta-* x-amz-tagging "
-	sourceOptions   = copySource + " x-amz-copy-source-if-* x-amz-source-expected-bucket-owner "
-	writeOptions    = "if-match if-none-match "
-	pageParameters  = "prefix delimiter encoding-type max-keys metadata " // MinIO's client asks for metadata
-	readParameters  = "versionId partNumber response-*"
+	sourceOptions   = copySource + " x-amz-copy-source-if-match x-amz-copy-source-if-none-match " +
+		"x-amz-copy-source-if-modified-since x-amz-copy-source-if-unmodified-since x-amz-source-expected-bucket-owner "
+	writeOptions   = "if-match if-none-match "
+	pageParameters = "prefix delimiter encoding-type max-keys metadata " // MinIO's client asks for metadata
+	readParameters = "versionId partNumber response-cache-control response-content-disposition " +
+		"response-content-encoding response-content-language response-content-type response-expires"
 
 	// harmlessOptions belong to the signature, describe the client, or concern only what no bucket here has.
 	harmlessOptions = "x-amz-algorithm x-amz-credential x-amz-date x-amz-expires x-amz-signedheaders x-amz-signature " +
@@ -111,7 +115,7 @@ var operations = []operation{
 	{"UploadPartCopy", "PUT", onObject, "uploadId partNumber " + copySource, "", sourceOptions + propertyOptions +
 		"x-amz-copy-source-range x-amz-metadata-directive x-amz-tagging-directive"},
 	{"UploadPart", "PUT", onObject, "uploadId partNumber", "", checksumOptions + propertyOptions},
-	{"CopyObject", "PUT", onObject, copySource, "", sourceOptions + propertyOptions + writeOptions + checksumOptions +
+	{"CopyObject", "PUT", onObject, copySource, "", sourceOptions + propertyOptions + writeOptions + algorithmOptions +
 		"x-amz-metadata-directive x-amz-tagging-directive"},
 	{"PutObject", "PUT", onObject, "", "", checksumOptions + propertyOptions + writeOptions},
 }
@@ -166,9 +170,11 @@ func identify(req *fasthttp.Request) (*operation, s3err.S3Error) {
 			return nil, refusal
 		}
 	}
-	for name := range req.Header.All() {
+	for name, value := range req.Header.All() {
 		if name := strings.ToLower(string(name)); op.isOption(name) && !listed(op.options, name) {
 			return nil, op.refuseOption(name)
+		} else if refusal := op.checkValue(name, string(value)); refusal != nil {
+			return nil, refusal
 		}
 	}
 	return op, nil
@@ -204,11 +210,30 @@ func (op *operation) checkParameter(name, value string) s3err.S3Error {
 		if op.isOption(lower) && !adopted {
 			return op.refuseOption(lower)
 		}
+		return op.checkValue(lower, value)
+	case name == "encoding-type" && value != "url" && value != "":
+		return apiError(http.StatusBadRequest, "InvalidArgument", "The only encoding-type is url.")
 	case strings.HasPrefix(lower, "x-"), name == "": // S3 leaves these to the client, for its logs
 	case !listed(op.selectors, name) && !listed(op.parameters, name) && !listed(oldSignatureParameters, name) &&
 		!listed(contentParameters, lower):
 		return notImplemented("This operation is not supported: " + op.name + " has no parameter " +
 			url.QueryEscape(name) + ".")
+	}
+	return nil
+}
+
+// checkValue refuses the values of an option that would have no effect.
+func (op *operation) checkValue(name, value string) s3err.S3Error {
+	switch {
+	case value == "" || op.method == "GET" || op.method == "HEAD":
+	case op.name == "CreateBucket" && listed(grantOptions, name): // the store judges those
+	case strings.HasPrefix(name, "x-amz-grant-"),
+		(name == "x-amz-acl" || name == "acl") && !listed("private bucket-owner-full-control", value):
+		return apiError(http.StatusBadRequest, "AccessControlListNotSupported", errNoGrants.Description)
+	case name == "x-amz-storage-class" && value != "STANDARD":
+		return apiError(http.StatusBadRequest, "InvalidStorageClass", "The only storage class is STANDARD.")
+	case name == "x-amz-object-ownership" && value != "BucketOwnerEnforced":
+		return errNoGrants
 	}
 	return nil
 }

@@ -236,6 +236,7 @@ func TestOptionsInAFormAreObeyedOrRefused(t *testing.T) {
 		{"meta-colour", "red", "204"},
 		{"server-side-encryption", "AES256", "NotImplemented"},
 		{"object-lock-mode", "COMPLIANCE", "InvalidRequest"},
+		{"storage-class", "GLACIER", "InvalidStorageClass"},
 		{"checksum-crc32", emptyCRC32, "BadDigest"},
 	} {
 		policy := minio.NewPostPolicy()

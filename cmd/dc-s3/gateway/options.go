@@ -63,9 +63,11 @@ func (r *request) checkForm(content io.Reader) (io.Reader, error) {
 	form, _ := r.http.UserValue(string(utils.ContextKeyObjectPostResult)).(middlewares.PostObjectResult)
 	const obeyed = grantOptions + "x-amz-storage-class x-amz-meta-* x-amz-checksum-*"
 	op := operationOf(r.http)
-	for name := range form.Fields {
-		if op.isOption(name) && !listed(obeyed, name) {
+	for name, value := range form.Fields {
+		if op.isOption(name) && !listed(obeyed, name) || name == "redirect" {
 			return nil, op.refuseOption(name)
+		} else if refusal := op.checkValue(name, value); refusal != nil {
+			return nil, refusal
 		}
 	}
 	if sum := form.Fields["content-md5"]; sum != "" {

@@ -64,10 +64,7 @@ func (r *request) put(key string, fill func(*object) error) (o *object, err erro
 	if err := r.check(when, r.bucket, key); err != nil { // before the content is received
 		return nil, err
 	}
-	err = r.inDirectory(path, func(dir file) (err error) {
-		o, err = r.newObject(dir)
-		return err
-	})
+	o, err = r.newObjectNear(path)
 	if err == nil {
 		o.replaces = func() int64 { return r.sizeOf(key) }
 		if err = fill(o); err == nil {
@@ -76,11 +73,30 @@ func (r *request) put(key string, fill func(*object) error) (o *object, err erro
 		o.discard()
 	}
 	if err != nil {
-		for _, dir := range slices.Backward(r.made) {
-			r.pruneOne(dir)
-		}
+		r.pruneMade()
 	}
 	return o, err
+}
+
+// newObjectNear begins a file in the deepest directory of path that exists. The others would be listed while the content
+// arrives, and stay after a crash. They will inherit from it what the file does.
+func (r *request) newObjectNear(path string) (o *object, _ error) {
+	for ; ; path, _ = parentOf(path) {
+		dir, err := r.bucket.open(path, unix.O_PATH|unix.O_DIRECTORY)
+		if err == nil {
+			o, err = r.newObject(dir)
+			dir.Close()
+		}
+		if path == "" || !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.ESTALE) {
+			return o, err
+		}
+	}
+}
+
+func (r *request) pruneMade() {
+	for _, dir := range slices.Backward(r.made) {
+		r.pruneOne(dir)
+	}
 }
 
 // sizeOf gives the size of an object, or 0 if there is none.
@@ -172,7 +188,10 @@ type condition func(*object) error
 
 // writeCondition reads If-Match and If-None-Match, which versitygw does not pass on for a copy. It is nil without them.
 func (r *request) writeCondition() condition {
-	match, noneMatch := r.header("If-Match"), r.header("If-None-Match")
+	return conditionOf(r.header("If-Match"), r.header("If-None-Match"))
+}
+
+func conditionOf(match, noneMatch string) condition {
 	if match == "" && noneMatch == "" {
 		return nil
 	}

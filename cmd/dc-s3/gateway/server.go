@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/http"
 	"reflect"
+	"sync"
 	"time"
 
 	"github.com/gofiber/fiber/v3"
@@ -23,7 +24,7 @@ import (
 )
 
 const (
-	region          = "us-east-1"
+	region          = "us-east-1"     // of a request that names none
 	shutdownTimeout = 8 * time.Second // less than the job's grace period
 	drainTimeout    = 5 * time.Second
 )
@@ -43,6 +44,11 @@ type Server struct {
 	store *store
 	app   *fiber.App
 	tls   *tls.Config // nil for plain HTTP
+
+	limiter fiber.Handler           // of the requests of all regions
+	usual   fasthttp.RequestHandler // for the default region
+	mu      sync.Mutex
+	regions map[string]fasthttp.RequestHandler
 }
 
 // New makes a server. `dcctl s3 start` must have created the state.
@@ -54,19 +60,14 @@ func newServer(cfg Config, s *store) (*Server, error) {
 	if cfg.ShutOut != nil {
 		s.accounts.shutOut = cfg.ShutOut
 	}
-	unusedRoot := middlewares.RootUserConfig{Access: rand.Text(), Secret: rand.Text()}
-	api, err := s3api.New(s, unusedRoot, region, s.accounts, nil, nil, nil, nil,
-		s3api.WithQuiet(), s3api.WithKeepAlive(), s3api.WithConcurrencyLimiter(maxConnections, maxRequests),
-		s3api.WithMiddleware("/", aroundRequest))
-	if err != nil {
+	server := &Server{
+		store: s, limiter: middlewares.RateLimiter(maxRequests, nil, nil), regions: map[string]fasthttp.RequestHandler{},
+	}
+	var err error
+	if server.app, err = server.newApp(region); err != nil {
 		return nil, err
 	}
-	// versitygw exports no way to pass a listener, a TLS configuration or timeouts to its HTTP server.
-	app := reflect.ValueOf(api).Elem().FieldByName("app")
-	if !app.IsValid() || app.Type() != reflect.TypeFor[*fiber.App]() {
-		return nil, errors.New("this version of versitygw has no field app in its server")
-	}
-	server := &Server{store: s, app: (*fiber.App)(app.UnsafePointer())}
+	server.usual, server.app.Server().Handler = server.app.Handler(), server.dispatch
 	server.app.Server().DisablePreParseMultipartForm = true // it would store forms before they are authenticated
 	server.app.Server().WriteBufferSize = 16 << 10          // a TLS record
 	if !cfg.NoTLS {
@@ -75,8 +76,28 @@ func newServer(cfg Config, s *store) (*Server, error) {
 	return server, err
 }
 
+// newApp sets up versitygw for a region.
+func (s *Server) newApp(region string) (*fiber.App, error) {
+	unusedRoot := middlewares.RootUserConfig{Access: rand.Text(), Secret: rand.Text()}
+	api, err := s3api.New(s.store, unusedRoot, region, s.store.accounts, nil, nil, nil, nil,
+		s3api.WithQuiet(), s3api.WithKeepAlive(), s3api.WithConcurrencyLimiter(maxConnections, maxRequests),
+		s3api.WithMiddleware("/", s.limiter), s3api.WithMiddleware("/", aroundRequest))
+	if err != nil {
+		return nil, err
+	}
+	// versitygw exports no way to pass a listener, a TLS configuration or timeouts to its HTTP server.
+	app := reflect.ValueOf(api).Elem().FieldByName("app")
+	if !app.IsValid() || app.Type() != reflect.TypeFor[*fiber.App]() {
+		return nil, errors.New("this version of versitygw has no field app in its server")
+	}
+	return (*fiber.App)(app.UnsafePointer()), nil
+}
+
 // CheckAccess calls Config.ShutOut if the next request would.
 func (s *Server) CheckAccess() { s.store.accounts.checkAccess() }
+
+// SweepUploads removes abandoned multipart uploads, at once and then about every hour, until ctx ends.
+func (s *Server) SweepUploads(ctx context.Context) { s.store.sweepUploads(ctx) }
 
 // Serve serves until ctx ends, and then lets the running requests finish.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
@@ -106,6 +127,7 @@ func aroundRequest(c fiber.Ctx) error {
 	}
 	defer endProgress(c.RequestCtx())
 	err := c.Next()
+	addPartsCount(c.RequestCtx())
 	if c.Response().StatusCode() == http.StatusServiceUnavailable {
 		c.Response().SetConnectionClose() // the retry may then reach another node
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math"
 	"os"
 	"path/filepath"
@@ -31,6 +32,9 @@ type upload struct {
 	properties
 	Key      string   `json:"key"`
 	Checksum checksum `json:"checksum,omitzero"`
+	// The conditions of its creation hold for its completion, unless that has its own.
+	IfMatch     string `json:"if-match,omitempty"`
+	IfNoneMatch string `json:"if-none-match,omitempty"`
 
 	id  string
 	dir file
@@ -66,6 +70,7 @@ func (r *request) createUpload(u *upload) error {
 	} else if name == "" {
 		return s3err.GetAPIError(s3err.ErrDirectoryObjectContainsData)
 	}
+	u.IfMatch, u.IfNoneMatch = r.header("If-Match"), r.header("If-None-Match")
 	err = r.inDirectory(path, func(dir file) (err error) {
 		if err = unix.Mkdirat(dir.fd(), hiddenPrefix+u.id, 0o700); err == nil {
 			u.dir, err = dir.open(hiddenPrefix+u.id, unix.O_DIRECTORY)
@@ -73,6 +78,7 @@ func (r *request) createUpload(u *upload) error {
 		return err
 	})
 	if err != nil {
+		r.pruneMade()
 		return err
 	}
 	defer u.dir.Close()
@@ -104,6 +110,7 @@ func (r *request) openUpload(key, id string) (*upload, error) {
 		return nil, cmp.Or[error](err, errNoSuchUpload)
 	}
 	u.id, u.dir = id, dir
+	u.restore()
 	return &u, nil
 }
 
@@ -130,6 +137,9 @@ func (r *request) putPart(key, id string, number int32, fill func(*upload, *obje
 		return nil, err
 	}
 	defer u.dir.Close()
+	if err := r.checkRepeated(u); err != nil {
+		return nil, err
+	}
 	part, err := r.newObject(u.dir)
 	if err != nil {
 		return nil, err
@@ -228,7 +238,7 @@ func (r *request) completedBefore(key, id string) *object {
 func (r *request) assemble(u *upload, in *s3.CompleteMultipartUploadInput) (*object, error) {
 	listed, previous := in.MultipartUpload.Parts, int32(0)
 	etag, err := backend.ComputeMultipartETagFromPartETags(listed) // it refuses parts without a number or an ETag
-	if err != nil {
+	if err := cmp.Or(err, r.checkRepeated(u)); err != nil {
 		return nil, err
 	}
 	for _, p := range listed {
@@ -258,15 +268,37 @@ func (r *request) assemble(u *upload, in *s3.CompleteMultipartUploadInput) (*obj
 	if o.Checksum, err = u.Checksum.combine(parts); err != nil {
 		return nil, err
 	}
-	if claimed := checksumOf(in, ""); claimed.Value != "" && o.Checksum.Value != "" &&
-		claimed.Value != o.Checksum.Value && fmt.Sprintf("%s-%d", claimed.Value, len(parts)) != o.Checksum.Value {
-		return nil, s3err.GetChecksumBadDigestErr(claimed.Algorithm)
+	if err := o.checkClaim(checksumOf(in, ""), len(parts)); err != nil {
+		return nil, err
 	}
 	if o.Upload, err = backend.MarshalMpUploadMetadata(layout, false); err != nil {
 		return nil, err
 	}
 	o.ETag, o.properties = etag, u.properties
-	return o, r.publish(o, u.Key, r.writeCondition())
+	when := conditionOf(cmp.Or(r.header("If-Match"), u.IfMatch), cmp.Or(r.header("If-None-Match"), u.IfNoneMatch))
+	return o, r.publish(o, u.Key, when)
+}
+
+// checkClaim compares the checksum of a completion. If the upload was created without one, that reads the content.
+func (o *object) checkClaim(claimed checksum, parts int) error {
+	switch known := o.Checksum.Value; {
+	case claimed.Value == "", claimed.Value == known, fmt.Sprintf("%s-%d", claimed.Value, parts) == known:
+		return nil
+	case known != "":
+		return s3err.GetChecksumBadDigestErr(claimed.Algorithm)
+	}
+	content, err := openPath(o.procPath(), unix.O_RDONLY)
+	if err != nil {
+		return err
+	}
+	defer content.Close()
+	verifier, err := claimed.reader(content)
+	if err != nil {
+		return err
+	}
+	o.Checksum = checksum{Algorithm: claimed.Algorithm, Type: types.ChecksumTypeFullObject, Value: claimed.Value}
+	_, err = section{Reader: verifier}.WriteTo(io.Discard)
+	return err
 }
 
 // appendPart checks a part against the client's list, and appends it to o. The result is closed.

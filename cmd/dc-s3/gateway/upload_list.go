@@ -90,8 +90,23 @@ func (s *store) ListMultipartUploads(
 		}
 		out.Uploads, out.CommonPrefixes, out.IsTruncated = page.Uploads, page.CommonPrefixes, page.IsTruncated
 		out.NextKeyMarker, out.NextUploadIDMarker = page.NextKeyMarker, page.NextUploadIDMarker
+		r.encodeUploads(&out)
 		return out, nil
 	})
+}
+
+func (r *request) encodeUploads(out *s3response.ListMultipartUploadsResult) {
+	out.EncodingType = string(encoding(r.http))
+	keys := []*string{&out.Prefix, &out.Delimiter, &out.KeyMarker, &out.NextKeyMarker}
+	for i := range out.Uploads {
+		keys = append(keys, &out.Uploads[i].Key)
+	}
+	for i := range out.CommonPrefixes {
+		keys = append(keys, &out.CommonPrefixes[i].Prefix)
+	}
+	for _, key := range keys {
+		*key = *r.encode(*key)
+	}
 }
 
 // readIndex gives the keys and ids of the bucket's uploads, in order.

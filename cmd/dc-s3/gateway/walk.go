@@ -99,6 +99,11 @@ func (p *page) add(dir file, name, key string) (err error) {
 	if key <= p.last || !strings.HasPrefix(key, p.prefix) || len(key) > maxKeyBytes {
 		return nil
 	}
+	if common && strings.HasSuffix(name, "/") {
+		if hidden, err := onlyUnfinished(dir, name, maxKeyBytes); hidden || err != nil {
+			return err
+		}
+	}
 	full := p.count() == p.limit || p.count() > 0 && time.Since(p.began) > pageTimeout
 	var described s3response.Object
 	if !common && (!full || strings.HasSuffix(key, "/")) {
@@ -120,6 +125,39 @@ func (p *page) add(dir file, name, key string) (err error) {
 		p.objects = append(p.objects, described)
 	}
 	return nil
+}
+
+// onlyUnfinished tells whether a directory exists only for unfinished objects, or is gone. It stops at the first entry
+// that shows otherwise, and at paths of more than roomBytes.
+func onlyUnfinished(parent file, name string, roomBytes int) (bool, error) {
+	dir, err := parent.open(name, unix.O_DIRECTORY)
+	if absent(err) || errors.Is(err, fs.ErrPermission) {
+		return absent(err), nil
+	} else if err != nil {
+		return false, err
+	}
+	defer dir.Close()
+	for empty := true; ; empty = false {
+		switch entries, err := dir.ReadDir(1); {
+		case err == io.EOF && empty, absent(err), errors.Is(err, fs.ErrPermission):
+			return absent(err), nil
+		case err == io.EOF:
+			marker, err := dir.xattr(recordXattr)
+			if absent(err) {
+				return true, nil
+			}
+			return marker == nil, err
+		case err != nil:
+			return false, err
+		case strings.HasPrefix(entries[0].Name(), hiddenPrefix):
+		case !entries[0].IsDir() || roomBytes < len(name):
+			return false, nil
+		default:
+			if hidden, err := onlyUnfinished(dir, entries[0].Name()+"/", roomBytes-len(name)); !hidden || err != nil {
+				return false, err
+			}
+		}
+	}
 }
 
 func (p *page) describe(dir file, name string) (out s3response.Object, _ error) {
