@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 
+	"missingos/srv/backup/store"
 	"missingos/srv/dc"
 )
 
@@ -64,6 +65,10 @@ func (w *Writer) Prune(ctx context.Context, keep int) (Pruned, error) {
 	}
 	for _, name := range slices.Concat(manifests, garbage) {
 		result.FreedBytes += l.sizes[name]
+	}
+	if store.KeepsRemoved(ctx, w.repo.store) {
+		w.warn("%s keeps old versions, so what was pruned still takes space; make sure that a lifecycle rule of the "+
+			"bucket expires noncurrent versions", w.repo.store)
 	}
 	result.Kept = len(kept)
 	return result, nil

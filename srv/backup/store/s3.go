@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/minio/minio-go/v7"
@@ -20,7 +21,10 @@ const parallelRemoves = 8
 
 // A bucket is a store below a prefix of an S3 bucket.
 type bucket struct {
-	client *minio.Client
+	client    atomic.Pointer[minio.Client]
+	useRegion func(string) error // replaces the client
+	replies   replyWatcher
+
 	name   string
 	prefix string // empty, or with a slash at its end
 
@@ -44,8 +48,7 @@ func openS3(location string, getenv func(string) string) (Store, error) {
 			b.prefix += part + "/"
 		}
 	}
-	var err error
-	if b.client, err = newClient(getenv); err != nil {
+	if err := b.configure(getenv); err != nil {
 		return nil, dc.Errorf(dc.Invalid, "", b.String(), "%w", err)
 	}
 	return b, nil
@@ -56,7 +59,7 @@ func (b *bucket) String() string { return strings.TrimSuffix("s3://"+b.name+"/"+
 // Put sends one plain request with Content-MD5, which all servers understand. Not all understand chunked signatures.
 func (b *bucket) Put(ctx context.Context, name string, data []byte) error {
 	return b.persist(ctx, func() error {
-		_, err := b.client.PutObject(ctx, b.name, b.prefix+name, bytes.NewReader(data), int64(len(data)),
+		_, err := b.client.Load().PutObject(ctx, b.name, b.prefix+name, bytes.NewReader(data), int64(len(data)),
 			minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true, DisableContentSha256: true})
 		return b.explain(ctx, "write", name, err)
 	})
@@ -71,7 +74,7 @@ func (b *bucket) ReadAt(ctx context.Context, name string, p []byte, offset int64
 		return 0, b.explain(ctx, "read", name, err)
 	}
 	err = b.persist(ctx, func() error {
-		body, info, _, err := minio.Core{Client: b.client}.GetObject(ctx, b.name, b.prefix+name, opts)
+		body, info, _, err := minio.Core{Client: b.client.Load()}.GetObject(ctx, b.name, b.prefix+name, opts)
 		if n = 0; minio.ToErrorResponse(err).StatusCode == http.StatusRequestedRangeNotSatisfiable {
 			return nil
 		} else if err != nil {
@@ -101,7 +104,7 @@ func (b *bucket) List(ctx context.Context, fn func(name string, sizeBytes int64)
 func (b *bucket) list(ctx context.Context, prefix string, fn func(name string, info minio.ObjectInfo) error) error {
 	opts := minio.ListObjectsOptions{Prefix: b.prefix + prefix, Recursive: true}
 	return b.persist(ctx, func() error {
-		for info := range b.client.ListObjectsIter(ctx, b.name, opts) {
+		for info := range b.client.Load().ListObjectsIter(ctx, b.name, opts) {
 			if info.Err != nil {
 				return b.explain(ctx, "list", prefix, info.Err)
 			}
@@ -122,7 +125,7 @@ func (b *bucket) Remove(ctx context.Context, names ...string) error {
 	for _, name := range names {
 		g.Go(func() error {
 			return b.persist(removing, func() error {
-				err := b.client.RemoveObject(removing, b.name, b.prefix+name, minio.RemoveObjectOptions{})
+				err := b.client.Load().RemoveObject(removing, b.name, b.prefix+name, minio.RemoveObjectOptions{})
 				if minio.ToErrorResponse(err).Code == minio.NoSuchKey {
 					return nil
 				}
@@ -148,7 +151,7 @@ func (b *bucket) explain(ctx context.Context, op, name string, err error) error 
 }
 
 func (b *bucket) describe(op, name string, err error) error {
-	path, server := b.String()+"/"+name, b.client.EndpointURL().Host
+	path, server := b.String()+"/"+name, b.client.Load().EndpointURL().Host
 	answer, answered := errors.AsType[minio.ErrorResponse](err)
 	switch {
 	case !answered:
@@ -164,6 +167,9 @@ func (b *bucket) describe(op, name string, err error) error {
 		return dc.Errorf(dc.Denied, op, path,
 			"%s answers %s: %w (check the access key and its permissions, AWS_ENDPOINT_URL and AWS_REGION)",
 			server, answer.Code, err)
+	case answer.Region != "" && answer.StatusCode <= http.StatusBadRequest:
+		return dc.Errorf(dc.Unavailable, op, path, "%s answers %s: %w (the bucket is in the region %s)",
+			server, answer.Code, err, answer.Region)
 	}
 	return dc.Errorf(dc.Unavailable, op, path, "%s answers %s: %w", server, answer.Code, err)
 }

@@ -19,27 +19,35 @@ import (
 // stallTimeout ends a request that moves no bytes. A limit on the whole request would fail on slow links.
 const stallTimeout = 30 * time.Second
 
-// newClient configures a client with fixed keys. The library's own credential providers are not used, because they may
+// configure makes a client with fixed keys. The library's own credential providers are not used, because they may
 // run programs and contact a metadata service.
-func newClient(getenv func(string) string) (*minio.Client, error) {
+func (b *bucket) configure(getenv func(string) string) error {
 	s, err := readSettings(getenv)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	endpoint, err := url.Parse(s.endpoint)
 	if err != nil || endpoint.Scheme != "http" && endpoint.Scheme != "https" || endpoint.Host == "" ||
 		endpoint.User != nil || strings.Trim(endpoint.Path, "/") != "" {
-		return nil, errors.New("AWS_ENDPOINT_URL or endpoint_url must be https://HOST[:PORT] or http://HOST[:PORT]")
+		return errors.New("AWS_ENDPOINT_URL or endpoint_url must be https://HOST[:PORT] or http://HOST[:PORT]")
 	}
 	secure := endpoint.Scheme == "https"
 	transport, err := newTransport(secure, s.caBundle)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return minio.New(endpoint.Host, &minio.Options{
-		Creds: credentials.NewStaticV4(s.keyID, s.secret, s.token), Secure: secure, Transport: transport,
-		Region: s.region, // if empty, the client asks the server
-	})
+	b.replies.next = transport
+	b.useRegion = func(region string) error {
+		client, err := minio.New(endpoint.Host, &minio.Options{
+			Creds: credentials.NewStaticV4(s.keyID, s.secret, s.token), Secure: secure, Transport: &b.replies,
+			Region: region, // if empty, the client asks the server
+		})
+		if err == nil {
+			b.client.Store(client)
+		}
+		return err
+	}
+	return b.useRegion(s.region)
 }
 
 func newTransport(secure bool, caBundle string) (*http.Transport, error) {

@@ -51,6 +51,9 @@ func (b *bucket) persist(ctx context.Context, attempt func() error) error {
 	backoff := retry.Backoff{First: firstPause, Max: lastPause, Jitter: retry.Below}
 	for since := time.Now(); ; {
 		err := attempt()
+		if b.followRegion(err) {
+			err = attempt()
+		}
 		if !IsOutage(err) || time.Since(since) >= b.outageTimeout {
 			return err
 		}
