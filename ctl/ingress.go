@@ -17,7 +17,6 @@ import (
 	"time"
 
 	"missingos/srv/dc"
-	"missingos/srv/dc/keydir"
 	"missingos/srv/pki"
 )
 
@@ -43,6 +42,7 @@ type ingressOptions struct {
 	port, tlsPort           int
 	noTLS                   bool
 	acme, acmeCA, acmeEmail string
+	bindingID, bindingKey   string
 }
 
 func ingressCommands() []*Command {
@@ -72,6 +72,13 @@ func ingressCommands() []*Command {
 			Long:    "It fails if the ingress is ready on no node.\nWith plain tools: cat /dc/svc/ingress:https",
 			Example: "dcctl ingress status", Run: run(printIngressStatus),
 		},
+		{
+			Noun: "ingress", Verb: "renew", Args: "HOST", Short: "order a host's certificate from ACME now",
+			Long: "It waits for the outcome, and fails with the server's reason. The order counts towards the " +
+				"server's rate limits. It needs root, in mode enforce with an administrator's login.",
+			Example: "dcctl ingress renew shop.example",
+			Run:     endpointRun(pki.IngressJob, "the ingress", 1, renewIngressHost),
+		},
 	}
 }
 
@@ -83,6 +90,8 @@ func ingressFlags(fs *flag.FlagSet) any {
 	fs.StringVar(&o.acme, "acme", "", "the `URL` of an ACME directory, for hosts without a secret")
 	fs.StringVar(&o.acmeCA, "acme-ca", "", "a `file` with the authority of that server, if the nodes do not trust it")
 	fs.StringVar(&o.acmeEmail, "acme-email", "", "the `address` at which that server may write to you")
+	fs.StringVar(&o.bindingID, "acme-eab-id", "", "the key `id` of an external account binding, if that server needs one")
+	fs.StringVar(&o.bindingKey, "acme-eab-key", "", "a `file` with the HMAC key of that binding, in base64")
 	return o
 }
 
@@ -94,6 +103,8 @@ func (o *ingressOptions) check() error {
 		return usagef("--port and --tls-port must differ")
 	case o.acme == "" && o.acmeCA+o.acmeEmail != "":
 		return usagef("--acme-ca and --acme-email need --acme")
+	case (o.bindingID == "") != (o.bindingKey == "") || o.bindingID != "" && o.acme == "":
+		return usagef("--acme-eab-id and --acme-eab-key need each other, and --acme")
 	case o.acme != "" && o.noTLS:
 		return usagef("--acme and --no-tls exclude each other")
 	case o.acme != "" && !acmeURLForm.MatchString(o.acme):
@@ -157,7 +168,7 @@ func startIngress(ctx context.Context, e endpoint, opts any) error {
 		}
 	}
 	if o.acme != "" {
-		if err := (keydir.Dir{Mount: e.root, Name: keydir.Ingress}).Create(); err != nil {
+		if err := o.prepareACME(e.root); err != nil {
 			return err
 		}
 	}

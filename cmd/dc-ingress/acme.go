@@ -9,12 +9,28 @@ import (
 	"crypto/x509"
 	"encoding/base64"
 	"errors"
-	"fmt"
 	"net/http"
 	"slices"
+	"time"
 
 	"golang.org/x/crypto/acme"
+
+	"missingos/srv/dc/retry"
 )
+
+// Within an order, a request is repeated up to maxRepeats times, after at most maxRequestPause.
+const maxRepeats, maxRequestPause = 5, 10 * time.Second
+
+// requestBackoff ends an order that would have to wait for long, since that holds one of the node's slots.
+func requestBackoff(repeat int, _ *http.Request, response *http.Response) time.Duration {
+	wanted := retryAfter(response.Header)
+	if repeat > maxRepeats || wanted > maxRequestPause || response.StatusCode == http.StatusTooManyRequests && wanted <= 0 {
+		return 0
+	}
+	return max(wanted, time.Duration(repeat)*time.Second)
+}
+
+func retryAfter(h http.Header) time.Duration { return retry.Requested(h.Get("Retry-After")) }
 
 // acmeTransport trusts the host's authorities, or only those in ca.
 func acmeTransport(ca string) (*http.Transport, error) {
@@ -34,15 +50,7 @@ func newKey() (*ecdsa.PrivateKey, error) { return ecdsa.GenerateKey(elliptic.P25
 
 // order gets a certificate for a host and a key (RFC 8555), and returns its chain in DER. It need not tell the servers
 // of the challenge, since they can answer any with the account's thumbprint.
-func order(ctx context.Context, client *acme.Client, email, host string, key *ecdsa.PrivateKey) ([][]byte, error) {
-	account := &acme.Account{}
-	if email != "" {
-		account.Contact = []string{"mailto:" + email}
-	}
-	_, err := client.Register(ctx, account, acme.AcceptTOS)
-	if err != nil && !errors.Is(err, acme.ErrAccountAlreadyExists) {
-		return nil, fmt.Errorf("register: %w", err)
-	}
+func order(ctx context.Context, client *acme.Client, host string, key *ecdsa.PrivateKey) ([][]byte, error) {
 	placed, err := client.AuthorizeOrder(ctx, acme.DomainIDs(host))
 	if err != nil {
 		return nil, err

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/ecdsa"
-	"crypto/sha256"
 	"crypto/x509"
 	"encoding/json"
 	"encoding/pem"
@@ -15,7 +14,9 @@ import (
 	"net/http"
 	"os"
 	"path"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/crypto/acme"
@@ -34,46 +35,47 @@ const (
 	loadTimeout = 10 * time.Second
 	// lookEvery is how often a node looks for the result of another's order.
 	lookEvery = time.Second
-	// minOrderPause lies between two orders for a host, however short its certificate's life is.
-	minOrderPause = 10 * time.Second
+	// renewalsEvery is how often a node looks whether `dcctl ingress renew` has been run.
+	renewalsEvery = 5 * time.Second
 )
 
-// orderBackoff stays below the five failures an hour that Let's Encrypt allows for a host.
-var orderBackoff = retry.Backoff{First: minOrderPause, Max: time.Hour, Factor: 6}
+// A keyDir is a [keydir.Dir]. Tests have one that needs no cluster.
+type keyDir interface {
+	Path(names ...string) string
+	Create(below ...string) error
+	Read(names ...string) ([]byte, error)
+	Write(path string, content []byte, mode fs.FileMode, publish func(from, to string) error) error
+	Seal(value []byte) ([]byte, error)
+	Unseal(sealed []byte) ([]byte, error)
+}
 
 // An issuer keeps a certificate from ACME for each host without a secret. All nodes share its files.
 type issuer struct {
 	options
 	log       *slog.Logger
 	send      func(update)
-	transport *http.Transport
-	dir       keydir.Dir
+	client    *http.Client
+	dir       keyDir
 	server    string // the directory in dir for this ACME server
 	orders    chan struct{}
+	requested atomic.Pointer[chan struct{}] // closed and replaced when a renewal has been requested
 
 	account    *ecdsa.PrivateKey // set before hasAccount is closed
 	hasAccount chan struct{}
 	hosts      map[string]context.CancelFunc // nil until the first routes; only follow uses it
 }
 
-// A record is the file of a host.
-type record struct {
-	Chain     []byte // PEM
-	SealedKey []byte
-	Next      time.Time     // when to order
-	Problem   string        // of the last order, if that has failed
-	Pause     time.Duration // after it
-}
-
 func acmeCertificate(host string) string { return "acme/" + host }
 
 func newIssuer(o options, log *slog.Logger, send func(update)) (*issuer, error) {
 	transport, err := acmeTransport(o.acmeCA)
-	digest := sha256.Sum256([]byte(o.acme))
-	return &issuer{
-		options: o, log: log, send: send, transport: transport, dir: keydir.Dir{Mount: o.mount, Name: keydir.Ingress},
-		server: fmt.Sprintf("%x", digest[:8]), orders: make(chan struct{}, maxOrders), hasAccount: make(chan struct{}),
-	}, err
+	is := &issuer{
+		options: o, log: log, send: send, client: &http.Client{Transport: transport},
+		dir: keydir.Dir{Mount: o.mount, Name: keydir.Ingress}, server: keydir.ACMEServer(o.acme),
+		orders: make(chan struct{}, maxOrders), hasAccount: make(chan struct{}),
+	}
+	is.requested.Store(new(make(chan struct{})))
+	return is, err
 }
 
 // follow begins and ends the care of hosts. The first call waits until the stored certificates have been sent.
@@ -87,6 +89,7 @@ func (is *issuer) follow(routes []proxy.Route) {
 	if first {
 		is.hosts = map[string]context.CancelFunc{}
 		loading.Go(is.awaitAccount)
+		go is.watchRenewals(context.Background())
 	}
 	for host, cancel := range is.hosts {
 		if secret, routed := hasSecret[host]; secret || !routed {
@@ -127,7 +130,7 @@ func (is *issuer) awaitAccount() {
 
 // loadAccount makes the key if there is none, or none that can still be decrypted.
 func (is *issuer) loadAccount() (*ecdsa.PrivateKey, error) {
-	if err := is.dir.Create(path.Join(is.server, "hosts"), path.Join(is.server, "locks")); err != nil {
+	if err := is.dir.Create(path.Join(is.server, keydir.ACMEHosts), path.Join(is.server, "locks")); err != nil {
 		return nil, err
 	}
 	read := func() (*ecdsa.PrivateKey, error) {
@@ -188,84 +191,53 @@ func (is *issuer) lock(name string, flags int) (*os.File, error) {
 	return f, err
 }
 
-// keep sends a host's certificate whenever its file has changed, and orders when that says so. It calls loaded when it
-// has first read the file.
-func (is *issuer) keep(ctx context.Context, host string, loaded func()) {
-	defer loaded()
-	select {
-	case <-is.hasAccount:
-	case <-ctx.Done():
-	}
-	failing := retry.Backoff{First: lookEvery, Max: time.Minute}
-	for sent := ""; ctx.Err() == nil; {
-		r, c, err := is.read(host)
-		if now := string(c.PEM) + c.Problem; err == nil && now != sent && ctx.Err() == nil {
-			sent = now
-			is.send(update{Update: proxy.Update{Certificate: &c}})
-		}
-		if loaded(); err == nil && !time.Now().Before(r.Next) {
-			err = is.renew(ctx, host)
-		}
-		switch {
-		case err == nil: // the limit is for a clock that is set meanwhile
-			failing.Reset()
-			retry.Sleep(ctx, min(time.Until(r.Next), time.Hour))
-		case err == unix.EWOULDBLOCK:
-			retry.Sleep(ctx, lookEvery)
-		case ctx.Err() == nil:
-			is.log.Warn("cannot keep a certificate", "host", host, "err", err)
-			failing.Wait(ctx)
+// watchRenewals wakes all keepers when a renewal has been requested.
+func (is *issuer) watchRenewals(ctx context.Context) {
+	for seen := (time.Time{}); retry.Sleep(ctx, renewalsEvery); {
+		if info, err := os.Stat(is.dir.Path(keydir.ACMERenewals)); err == nil && !info.ModTime().Equal(seen) {
+			seen = info.ModTime()
+			close(*is.requested.Swap(new(make(chan struct{}))))
 		}
 	}
 }
 
-// read returns an empty record for a host that has no usable one.
-func (is *issuer) read(host string) (r record, c proxy.Certificate, _ error) {
-	c.Name = acmeCertificate(host)
-	text, err := is.dir.Read(is.server, "hosts", host)
-	if errors.Is(err, fs.ErrNotExist) || err == nil && json.Unmarshal(text, &r) != nil {
-		return record{}, c, nil
-	} else if c.Problem = r.Problem; err != nil || r.SealedKey == nil {
-		return r, c, err
+// register finds the account or makes it. A binding is sent only for a new one, since it may be valid only once.
+func (is *issuer) register(ctx context.Context, client *acme.Client) error {
+	found, err := client.GetReg(ctx, "")
+	if err == nil {
+		client.KID = acme.KeyID(found.URI)
+		return nil
+	} else if refusal, ok := errors.AsType[*acme.Error](err); ok && retryAfter(refusal.Header) > 0 {
+		return err
 	}
-	key, err := is.dir.Unseal(r.SealedKey)
-	if errors.Is(err, keydir.ErrLost) {
-		return record{}, c, nil
+	account := &acme.Account{}
+	if is.acmeEmail != "" {
+		account.Contact = []string{"mailto:" + is.acmeEmail}
 	}
-	c.PEM = append(pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: key}), r.Chain...)
-	return r, c, err
+	if account.ExternalAccountBinding, err = is.readBinding(); err != nil {
+		return fmt.Errorf("the account binding: %w", err)
+	}
+	if _, err = client.Register(ctx, account, acme.AcceptTOS); err == nil || errors.Is(err, acme.ErrAccountAlreadyExists) {
+		return nil
+	}
+	if refusal, ok := errors.AsType[*acme.Error](err); ok && strings.HasSuffix(refusal.ProblemType, "AccountRequired") {
+		return fmt.Errorf("%w; start the ingress with --acme-eab-id and --acme-eab-key", err)
+	}
+	return err
 }
 
-// renew orders a certificate and records the outcome. It returns EWOULDBLOCK if another node is doing that.
-func (is *issuer) renew(ctx context.Context, host string) error {
-	is.orders <- struct{}{}
-	defer func() { <-is.orders }()
-	lock, err := is.lock(host, unix.LOCK_NB)
-	if err != nil {
-		return err
+// readBinding returns nil if there is none.
+func (is *issuer) readBinding() (*acme.ExternalAccountBinding, error) {
+	text, err := is.dir.Read(is.server, keydir.ACMEBindingFile)
+	if err == nil {
+		text, err = is.dir.Unseal(text)
 	}
-	defer lock.Close()
-	r, _, err := is.read(host)
-	if err != nil || time.Now().Before(r.Next) {
-		return err
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, keydir.ErrLost) {
+		return nil, nil
 	}
-	key, sealed, err := is.newSealedKey()
-	if err != nil {
-		return err
-	}
-	if fresh, err := is.order(ctx, host, key); ctx.Err() != nil {
-		return ctx.Err()
-	} else if err != nil {
-		r.Problem, r.Pause = err.Error(), orderBackoff.After(r.Pause)
-		r.Next = time.Now().Add(r.Pause)
-		is.log.Warn("cannot get a certificate", "host", host, "retry", r.Pause, "err", err)
-	} else {
-		r = fresh
-		r.SealedKey = sealed
-		is.log.Info("got a certificate", "host", host, "renew", r.Next.UTC().Format(time.RFC3339))
-	}
-	text, err := json.Marshal(r)
-	return cmp.Or(err, is.dir.Write(is.dir.Path(is.server, "hosts", host), text, 0o600, os.Rename))
+	var binding keydir.ACMEBinding
+	err = cmp.Or(err, json.Unmarshal(text, &binding))
+	return &acme.ExternalAccountBinding{KID: binding.ID, Key: binding.Key}, err
 }
 
 // order returns a record without its key, which is due after two thirds of the certificate's life.
@@ -273,10 +245,13 @@ func (is *issuer) order(ctx context.Context, host string, key *ecdsa.PrivateKey)
 	ctx, cancel := context.WithTimeout(ctx, orderTimeout)
 	defer cancel()
 	client := &acme.Client{
-		Key: is.account, DirectoryURL: is.acme, HTTPClient: &http.Client{Transport: is.transport},
+		Key: is.account, DirectoryURL: is.acme, HTTPClient: is.client, RetryBackoff: requestBackoff,
 		UserAgent: "dc-ingress/" + version,
 	}
-	chain, err := order(ctx, client, is.acmeEmail, host, key)
+	if err := is.register(ctx, client); err != nil {
+		return r, fmt.Errorf("register: %w", err)
+	}
+	chain, err := order(ctx, client, host, key)
 	if err != nil {
 		return r, err
 	}

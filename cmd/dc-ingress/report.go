@@ -19,6 +19,8 @@ const (
 	// MaxLogRate is how many lines a second a node logs. Of the others it logs the number.
 	MaxLogRate = 1000
 	flushEvery = 250 * time.Millisecond
+	// expiryWarning is how long before its end a certificate is a problem, but at most for a quarter of its life.
+	expiryWarning = 14 * 24 * time.Hour
 )
 
 // bounds are those of the histogram of durations.
@@ -152,6 +154,27 @@ func (h *host) describe() string {
 	return text
 }
 
+// warning says in printable ASCII why a certificate needs attention, or is empty.
+func (c certificate) warning() string {
+	text := "there is no certificate"
+	if c.pair != nil {
+		leaf := c.pair.Leaf
+		left, end := time.Until(leaf.NotAfter), leaf.NotAfter.UTC().Format(time.RFC3339)
+		switch {
+		case left < 0:
+			text = "the certificate has expired at " + end
+		case c.problem != "" || left < min(expiryWarning, leaf.NotAfter.Sub(leaf.NotBefore)/4):
+			text = "the certificate expires at " + end
+		default:
+			return ""
+		}
+	} else if c.problem == "" {
+		return ""
+	}
+	words := strings.FieldsFunc(c.problem, func(r rune) bool { return r <= ' ' || r > '~' })
+	return strings.TrimSuffix(text+": "+strings.Join(words, " "), ": ")
+}
+
 func (s *server) writeMetrics(w io.Writer) {
 	t := s.table.Load()
 	routes := append(t.sortedRoutes(), &route{counters: &s.unrouted})
@@ -166,6 +189,13 @@ func (s *server) writeMetrics(w io.Writer) {
 	}
 	single := func(name string, value func(*route) int64) {
 		each(name, func(name, labels string, r *route) { fmt.Fprintf(w, "%s{%s} %d\n", name, labels, value(r)) })
+	}
+	// This comes first, so that the limit of series never costs the alert that the daemon makes of it.
+	problem := family("certificate_problem", "gauge", "1 for a certificate that needs attention.")
+	for _, host := range slices.Sorted(maps.Keys(t.hosts)) {
+		if warning := t.hosts[host].warning(); warning != "" {
+			fmt.Fprintf(w, "%s{host=%q,problem=%.400q} 1\n", problem, host, warning)
+		}
 	}
 	each(family("requests_total", "counter", "Requests that have ended."), func(name, labels string, r *route) {
 		for class := 1; class < len(r.classes); class++ {

@@ -107,6 +107,7 @@ func (ob *observer) observe(ctx context.Context) *observation {
 	ob.replicas(ctx, o)
 	ob.checkNode(o)
 	ob.checkLimits(o, last)
+	ob.checkIngress(o, last)
 	ob.checkReceivers(o)
 
 	counts := map[string]int{}

@@ -19,6 +19,7 @@ type Task struct {
 	Index   uint32
 	Fence   uint64 // differs for every attempt
 	Service bool   // it is restarted whenever it ends
+	Ingress bool   // it is root's task of the ingress
 	Adopted bool   // an earlier daemon has started it
 	Port    int    // that the spec's metrics field names; 0 if it has none
 	Usage   func() *work.Usage

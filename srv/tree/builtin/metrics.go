@@ -5,6 +5,7 @@ import (
 	"missingos/fs/synth"
 	"missingos/scheduler/driver"
 	"missingos/srv/metrics"
+	"missingos/srv/pki"
 	"missingos/srv/tree"
 )
 
@@ -46,6 +47,7 @@ func (b *set) measuredTasks() (tasks []metrics.Task) {
 		}
 		task := metrics.Task{Job: t.Job, Index: t.Attempt.Task, Fence: t.Fence, Adopted: p.Adopted(), Usage: p.Usage}
 		if t.Spec != nil {
+			task.Ingress = pki.Job{Name: t.Job, UID: t.Owner.GetUid(), Host: t.Spec.Host}.IsIngress()
 			task.Service = t.Spec.Kind.Endless()
 			if at := t.Spec.Port(t.Spec.Metrics); t.Spec.Metrics != "" && at >= 0 && at < len(t.Ports) {
 				task.Port = t.ListenPort(at)
