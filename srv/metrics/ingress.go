@@ -21,7 +21,8 @@ func (ob *observer) checkIngress(o *observation, last *sampling) {
 			}
 			if host := labels["host"]; labels[jobLabel] == pki.IngressJob {
 				ob.raise(o, 0, alert(Warning, "ingress-certificate", host, labels["problem"],
-					"replace the host's secret, or with ACME remove the cause and run `dcctl ingress renew "+host+"`"))
+					"replace the host's secret; with ACME, see `dcctl job logs ingress`, remove the cause, "+
+						"and run `dcctl ingress renew "+host+"`"))
 			}
 		}
 	}
