@@ -90,7 +90,8 @@ func ingressFlags(fs *flag.FlagSet) any {
 	fs.StringVar(&o.acme, "acme", "", "the `URL` of an ACME directory, for hosts without a secret")
 	fs.StringVar(&o.acmeCA, "acme-ca", "", "a `file` with the authority of that server, if the nodes do not trust it")
 	fs.StringVar(&o.acmeEmail, "acme-email", "", "the `address` at which that server may write to you")
-	fs.StringVar(&o.bindingID, "acme-eab-id", "", "the key `id` of an external account binding, if that server needs one")
+	fs.StringVar(&o.bindingID, "acme-eab-id", "",
+		"the key `id` of an external account binding, if that server needs one")
 	fs.StringVar(&o.bindingKey, "acme-eab-key", "", "a `file` with the HMAC key of that binding, in base64")
 	return o
 }

@@ -23,8 +23,8 @@ const maxRepeats, maxRequestPause = 5, 10 * time.Second
 
 // requestBackoff ends an order that would have to wait for long, since that holds one of the node's slots.
 func requestBackoff(repeat int, _ *http.Request, response *http.Response) time.Duration {
-	wanted := retryAfter(response.Header)
-	if repeat > maxRepeats || wanted > maxRequestPause || response.StatusCode == http.StatusTooManyRequests && wanted <= 0 {
+	wanted, limited := retryAfter(response.Header), response.StatusCode == http.StatusTooManyRequests
+	if repeat > maxRepeats || wanted > maxRequestPause || limited && wanted <= 0 {
 		return 0
 	}
 	return max(wanted, time.Duration(repeat)*time.Second)

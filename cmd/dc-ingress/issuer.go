@@ -217,7 +217,8 @@ func (is *issuer) register(ctx context.Context, client *acme.Client) error {
 	if account.ExternalAccountBinding, err = is.readBinding(); err != nil {
 		return fmt.Errorf("the account binding: %w", err)
 	}
-	if _, err = client.Register(ctx, account, acme.AcceptTOS); err == nil || errors.Is(err, acme.ErrAccountAlreadyExists) {
+	_, err = client.Register(ctx, account, acme.AcceptTOS)
+	if err == nil || errors.Is(err, acme.ErrAccountAlreadyExists) {
 		return nil
 	}
 	if refusal, ok := errors.AsType[*acme.Error](err); ok && strings.HasSuffix(refusal.ProblemType, "AccountRequired") {

@@ -48,7 +48,8 @@ func withAuthority(t *testing.T, test func(*authority)) {
 	synctest.Test(t, func(t *testing.T) {
 		a := &authority{T: t, Dir: keydir.Dir{Mount: t.TempDir(), Name: "keys"}}
 		for i := range a.served {
-			is := must(newIssuer(options{acme: "https://ca.invalid/dir"}, slog.New(slog.DiscardHandler), func(u update) {
+			o := options{acme: "https://ca.invalid/dir"}
+			is := must(newIssuer(o, slog.New(slog.DiscardHandler), func(u update) {
 				a.mu.Lock()
 				defer a.mu.Unlock()
 				if u.Certificate != nil {
@@ -129,7 +130,8 @@ func (a *authority) issue(r *http.Request) {
 	must(0, json.Unmarshal(must(base64.RawURLEncoding.DecodeString(fields.Payload)), &fields))
 	request := must(x509.ParseCertificateRequest(must(base64.RawURLEncoding.DecodeString(fields.CSR))))
 	c := &x509.Certificate{DNSNames: request.DNSNames, NotBefore: time.Now(), NotAfter: time.Now().Add(90 * day)}
-	a.last = must(x509.ParseCertificate(must(x509.CreateCertificate(rand.Reader, c, c, request.PublicKey, must(newKey())))))
+	der := must(x509.CreateCertificate(rand.Reader, c, c, request.PublicKey, must(newKey())))
+	a.last = must(x509.ParseCertificate(der))
 }
 
 // after lets time pass. It checks the number of all orders so far, and how many nodes serve the last certificate.

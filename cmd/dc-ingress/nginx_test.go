@@ -50,8 +50,8 @@ type generator struct{ *rand.Rand }
 func pick[T any](g generator, from ...T) T { return from[g.IntN(len(from))] }
 
 func (g generator) text() (text string) {
-	pieces := strings.Fields(`a Z 0 / // %2F %2f %25 %3B %3F %23 %20 %41 %C3%A9 %FF é x.y ; , + : @ | ^ [ ] { } " < > \ ~ ! $
-		& ' ( ) * =`)
+	pieces := strings.Fields(`a Z 0 / // %2F %2f %25 %3B %3F %23 %20 %41 %C3%A9 %FF é x.y ; , + : @ | ^ [ ] { } " < >
+		\ ~ ! $ & ' ( ) * =`)
 	for range g.IntN(8) {
 		text += pick(g, pieces...)
 	}

@@ -47,7 +47,8 @@ func (is *issuer) renewalInfo(ctx context.Context, leaf *x509.Certificate) (rene
 // certificateID has the serial number as DER has it, with room for a sign bit.
 func certificateID(leaf *x509.Certificate) string {
 	serial := leaf.SerialNumber.FillBytes(make([]byte, leaf.SerialNumber.BitLen()/8+1))
-	return base64.RawURLEncoding.EncodeToString(leaf.AuthorityKeyId) + "." + base64.RawURLEncoding.EncodeToString(serial)
+	encode := base64.RawURLEncoding.EncodeToString
+	return encode(leaf.AuthorityKeyId) + "." + encode(serial)
 }
 
 func getJSON[T any](ctx context.Context, client *http.Client, url string) (value T, _ http.Header, _ error) {

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// After a task's whole answer, a client may pause for acceptedTimeout in a body of unknown length. It may be waiting
+	// After a task's whole answer, a client may pause for acceptedTimeout in a body of unknown length. It may wait
 	// for the end of the response, which net/http sends only when the body can no longer be read.
 	acceptedTimeout = 5 * time.Second
 	// A body that the task has refused is discarded for up to discardFor, until the client pauses for discardTimeout.

@@ -24,7 +24,7 @@ func (s *store) GetObjectAttributes(
 	return answer(ctx, s, *in.Bucket, func(r *request) (out s3response.GetObjectAttributesResponse, _ error) {
 		marker, err := strconv.ParseUint(cmp.Or(*in.PartNumberMarker, "0"), 10, 30)
 		if err != nil || in.MaxParts == nil {
-			return out, apiError(http.StatusBadRequest, "InvalidArgument", "The marker or the limit of parts is not valid.")
+			return out, apiError(http.StatusBadRequest, "InvalidArgument", "The marker or limit of parts is invalid.")
 		}
 		o, err := r.openObject(r.bucket, *in.Key)
 		if err != nil {

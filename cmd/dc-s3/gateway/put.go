@@ -78,7 +78,7 @@ func (r *request) put(key string, fill func(*object) error) (o *object, err erro
 	return o, err
 }
 
-// newObjectNear begins a file in the deepest directory of path that exists. The others would be listed while the content
+// newObjectNear begins a file in the deepest directory of path that exists. The others would be listed while content
 // arrives, and stay after a crash. They will inherit from it what the file does.
 func (r *request) newObjectNear(path string) (o *object, _ error) {
 	for ; ; path, _ = parentOf(path) {

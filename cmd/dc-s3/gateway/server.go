@@ -61,7 +61,8 @@ func newServer(cfg Config, s *store) (*Server, error) {
 		s.accounts.shutOut = cfg.ShutOut
 	}
 	server := &Server{
-		store: s, limiter: middlewares.RateLimiter(maxRequests, nil, nil), regions: map[string]fasthttp.RequestHandler{},
+		store: s, limiter: middlewares.RateLimiter(maxRequests, nil, nil),
+		regions: map[string]fasthttp.RequestHandler{},
 	}
 	var err error
 	if server.app, err = server.newApp(region); err != nil {

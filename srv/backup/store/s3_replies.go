@@ -58,7 +58,8 @@ func (w *replyWatcher) RoundTrip(r *http.Request) (*http.Response, error) {
 		w.versioned.Store(true)
 	}
 	pause := min(retry.Requested(reply.Header.Get("Retry-After")), maxRetryAfter)
-	if pause == 0 || reply.StatusCode != http.StatusTooManyRequests && reply.StatusCode != http.StatusServiceUnavailable {
+	busy := reply.StatusCode == http.StatusTooManyRequests || reply.StatusCode == http.StatusServiceUnavailable
+	if pause == 0 || !busy {
 		return reply, nil
 	}
 	defer reply.Body.Close()
