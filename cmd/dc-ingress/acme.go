@@ -30,7 +30,7 @@ func requestBackoff(repeat int, _ *http.Request, response *http.Response) time.D
 	return max(wanted, time.Duration(repeat)*time.Second)
 }
 
-func retryAfter(h http.Header) time.Duration { return retry.Requested(h.Get("Retry-After")) }
+func retryAfter(h http.Header) time.Duration { return retry.After(h.Get("Retry-After")) }
 
 // acmeTransport trusts the host's authorities, or only those in ca.
 func acmeTransport(ca string) (*http.Transport, error) {

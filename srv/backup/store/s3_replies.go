@@ -57,7 +57,7 @@ func (w *replyWatcher) RoundTrip(r *http.Request) (*http.Response, error) {
 	if r.Method == http.MethodDelete && reply.Header.Get("X-Amz-Delete-Marker") == "true" {
 		w.versioned.Store(true)
 	}
-	pause := min(retry.Requested(reply.Header.Get("Retry-After")), maxRetryAfter)
+	pause := min(retry.After(reply.Header.Get("Retry-After")), maxRetryAfter)
 	busy := reply.StatusCode == http.StatusTooManyRequests || reply.StatusCode == http.StatusServiceUnavailable
 	if pause == 0 || !busy {
 		return reply, nil
