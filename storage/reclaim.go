@@ -16,6 +16,7 @@ import (
 const (
 	reclaimBytes    = tableBytesMax // of garbage make a full node compact a shard
 	reclaimFiles    = 16            // inodes and descriptors that must be free for that
+	reopenBytes     = 16 * dc.MiB   // must be at hand before a paused merge gives its space back
 	versionOverhead = 20            // bytes that a version takes in a table beside its key and value, at most
 )
 
@@ -64,6 +65,9 @@ func (s *Shard) canReclaim() bool {
 	var disk unix.Statfs_t
 	if unix.Statfs(s.dir, &disk) != nil || unix.Access(s.dir, unix.W_OK) != nil ||
 		disk.Files > 0 && disk.Ffree < reclaimFiles || usableBytes < mergeSpaceBytes {
+		return false
+	}
+	if s.freeBytes()+s.cfg.ReleasableBytes() < reopenBytes {
 		return false
 	}
 	for range reclaimFiles {
