@@ -34,7 +34,7 @@ func imageCommands() []*Command {
 				fs.BoolVar(&o.PlainHTTP, "plain-http", false, "use HTTP without TLS; not needed on loopback")
 				fs.StringVar(&o.Credentials, "credentials", "", "read this `file` in place of Docker's config.json")
 				fs.StringVar(&o.Mirror, "mirror", "",
-					"ask this `URL` before Docker Hub, or with 'URL only' in its place; "+
+					"ask this `URL` before Docker Hub, or with URL#only in its place; "+
 						"the default is in /dc/data/.images/mirror")
 				fs.StringVar(&o.arch, "arch", "", "pull these `architectures`, with commas, in place of the cluster's")
 				fs.StringVar(&o.task, "task", "", "run as the task that pulls for a job, into this `directory`")

@@ -106,8 +106,8 @@ func TestDockerHubIsAskedForWhatTheMirrorCannotGive(t *testing.T) {
 	mirror.image("popular", "amd64", "a")
 	hub.image("rare", "amd64", "b")
 	wantError(t, pull("popular", ""), "<nil>")
-	wantError(t, pull("rare", " only"), "does not have it")
-	wantError(t, pull("rare", " onyl"), "is not a URL")
+	wantError(t, pull("rare", "#only"), "does not have it")
+	wantError(t, pull("rare", "#onyl"), "is not a URL")
 	if len(hub.requests) > 0 {
 		t.Errorf("Docker Hub was asked for %v", hub.requests)
 	}
@@ -119,10 +119,14 @@ func TestDockerHubIsAskedForWhatTheMirrorCannotGive(t *testing.T) {
 	err := pull("none", "")
 	wantError(t, err, "maintenance")
 	wantError(t, err, "Docker Hub: the registry does not have it")
+	mirror.setFault(func(w http.ResponseWriter, _ *http.Request, _ string, _ int) bool {
+		return refuse(w, 403, "DENIED", "blocked by policy")
+	})
+	wantError(t, pull("rare", ""), "blocked by policy")
 }
 
 func FuzzParseMirror(f *testing.F) {
-	f.Add("\ufeffhttps://mirror.example/hub only\r\n")
+	f.Add("\ufeffhttps://mirror.example/hub#only\r\n")
 	f.Fuzz(func(t *testing.T, text string) {
 		if u, _, err := parseMirror(text); err == nil && u.Host == "" {
 			t.Errorf("%q has no host", text)

@@ -3,6 +3,7 @@ package pull
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/url"
 	"path"
@@ -35,7 +36,7 @@ func (s Store) fetch(ctx context.Context, ref imagestore.Ref, o *Options) (*Imag
 		hasFallback: !only,
 	}
 	img, mirrorErr := s.fetchFrom(ctx, mirror, ref, o)
-	if mirrorErr == nil || only || ctx.Err() != nil {
+	if mirrorErr == nil || only || ctx.Err() != nil || errors.Is(mirrorErr, ErrDenied) {
 		return img, mirrorErr
 	}
 	o.warn("asking Docker Hub, since the mirror has failed: " + mirrorErr.Error())
@@ -54,16 +55,13 @@ func (s Store) fetchFrom(ctx context.Context, at origin, ref imagestore.Ref, o *
 	return (&download{store: s, from: from, options: o}).run(ctx, ref)
 }
 
-// parseMirror reads "URL" or "URL only".
+// parseMirror reads URL or URL#only. Release 0.13 ignores the fragment, so it can be added before an upgrade.
 func parseMirror(text string) (u *url.URL, only bool, err error) {
-	words := strings.Fields(strings.TrimPrefix(text, "\ufeff"))
-	only = len(words) == 2 && words[1] == "only"
-	if len(words) == 1 || only {
-		u, err = url.Parse(words[0])
-		if err == nil && u.Host != "" && (u.Scheme == "http" || u.Scheme == "https") {
-			return u, only, nil
-		}
+	address, only := strings.CutSuffix(strings.TrimSpace(strings.TrimPrefix(text, "\ufeff")), "#only")
+	u, err = url.Parse(strings.TrimSpace(address))
+	if err == nil && u.Host != "" && u.Fragment == "" && (u.Scheme == "http" || u.Scheme == "https") {
+		return u, only, nil
 	}
 	return nil, false, fmt.Errorf(
-		"the mirror %.80q is not a URL such as https://mirror.example, which `only` may follow", text)
+		"the mirror %.80q is not a URL such as https://mirror.example, which #only may follow", text)
 }

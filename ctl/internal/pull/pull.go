@@ -40,7 +40,7 @@ type Options struct {
 	Architectures []string
 	PlainHTTP     bool
 	Credentials   string // the path of a file in the format of Docker's config.json, which need not exist
-	Mirror        string // "URL" is asked before Docker Hub, and "URL only" in its place
+	Mirror        string // "URL" is asked before Docker Hub, and "URL#only" in its place
 	Unattended    bool   // nobody waits, so a registry that does not answer gets minutes to come back
 	// Warn is told of long waits and of a failed mirror. It may be called concurrently. Optional.
 	Warn func(text string)
