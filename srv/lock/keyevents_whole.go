@@ -62,6 +62,13 @@ func (c *keyCursor) wholeValues(revs []*command.LockHistory) ([]*command.LockHis
 	writers := &c.service.replacements
 	for i, rev := range revs {
 		r, ev := stepOf(rev)
+		if ev.GetKind() == command.LockEvent_KIND_DELETE {
+			whole, err := c.wholeDeletion(rev)
+			if err != nil {
+				return revs[:i], err
+			}
+			revs[i] = whole
+		}
 		if ev.GetKind() != command.LockEvent_KIND_PUT {
 			continue
 		}
@@ -83,6 +90,19 @@ func (c *keyCursor) wholeValues(revs []*command.LockHistory) ([]*command.LockHis
 		revs[i] = whole
 	}
 	return revs, nil
+}
+
+// wholeDeletion is for a step that undoes a creation. Its previous value would be the part that had been written.
+func (c *keyCursor) wholeDeletion(rev *command.LockHistory) (*command.LockHistory, error) {
+	r, ev := stepOf(rev)
+	whole := &command.LockEvent{Kind: ev.Kind, Path: ev.Path, File: ev.File, Before: ev.Before}
+	err := c.term.replica.Local(func(rd storage.Reader) error {
+		if before := c.ahead.wholeBefore(rd, r, ev.Before); before.GetWrites() > 0 {
+			whole.Before = before
+		}
+		return nil
+	})
+	return &command.LockHistory{Revision: rev.Revision, ClockMs: rev.ClockMs, Events: []*command.LockEvent{whole}}, err
 }
 
 // laterSteps is what a cursor has seen of the history ahead of it, so that it looks at each revision once.
@@ -123,8 +143,9 @@ func (l *laterSteps) forgetBefore(next uint64) {
 }
 
 // wholeBefore goes back from f, which the last step of r has replaced, to a value that was not a part of another.
+// It stops at the empty value of a new file: clients expect a previous value for each version but the first.
 func (l *laterSteps) wholeBefore(rd storage.Reader, r keyReplacement, f *command.LockFile) *command.LockFile {
-	for f.GetWrites() > 0 {
+	for f.GetWrites() > 1 || len(f.GetValue()) > 0 {
 		writer, ev := stepOf(storedRevision(rd, f.Version))
 		if ev == nil || writer != r && l.last[writer] <= f.Version {
 			break

@@ -19,14 +19,14 @@ import (
 // that does not close has died. The writer "other" puts another key.
 func TestWatchesOfKeysGetWholeValues(t *testing.T) {
 	for script, want := range map[string]string{
-		"A+ A=a A=ab A.":                       "none>ab",
+		"A+ A=a A=ab A.":                       ">ab",
 		"A+ A.":                                "none>",
 		"A=a A. B=b B. C=c C=cd C=cde C.":      "none>a a>b b>cde",
 		"A=a other A=ab A.":                    "none>other none>ab",
 		"C=c C. A=a B=x A=ab B=xy A. B.":       "none>c c>ab ab>xy",
 		"A=a A=ab other":                       "none>ab none>other",
-		"A+ A=a A- A.":                         "deleted",
-		"A+ A=a A. B- B.":                      "none>a deleted",
+		"A+ A=a A- A.":                         ">deleted",
+		"A+ A=a A. B- B.":                      ">a a>deleted",
 		strings.Repeat("A=a ", 600) + "A=b A.": "none>b",
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -97,7 +97,7 @@ func valuesOfEvents(events []*command.KeyEvent) string {
 	for _, e := range events {
 		switch {
 		case e.Deleted:
-			words = append(words, "deleted")
+			words = append(words, fmt.Sprintf("%s>deleted", e.PrevKv.Value))
 		case e.PrevKv == nil:
 			words = append(words, fmt.Sprintf("none>%s", e.Kv.Value))
 		default:

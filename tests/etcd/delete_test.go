@@ -27,8 +27,8 @@ func fill(t *testing.T, cl *clientv3.Client, prefix string, count, valueBytes in
 
 func deleteLargePrefixes(t *testing.T, cl *clientv3.Client) {
 	for count, valueBytes := range map[int]int{500: 10_000, dc.MaxKeyChanges + 1: 1} {
-		ctx := soon(t)
 		fill(t, cl, "large/", count, valueBytes)
+		ctx := soon(t)
 		beside, err := cl.Put(ctx, "large0", "")
 		must(t, err)
 		events := cl.Watch(ctx, "large/", clientv3.WithPrefix(), clientv3.WithRev(beside.Header.Revision))
