@@ -19,7 +19,7 @@ func TestAdministration(t *testing.T) {
 		must(t, createTopic(t, cl, "Orders.v1", 2, "cleanup.policy", "compact,delete", "retention.bytes", "1048576"))
 		settings, err := os.ReadFile(c.path("topics/Orders.v1/.dc/ctl"))
 		must(t, err)
-		for _, line := range []string{"partitions 2\n", "framing line\n", "compact key", "retention-bytes 2097152"} {
+		for _, line := range []string{"partitions 2\n", "framing length\n", "compact key", "retention-bytes 2097152"} {
 			if !strings.Contains(string(settings), line) {
 				t.Errorf("%q is not in\n%s", line, settings)
 			}

@@ -28,15 +28,12 @@ func (c *conn) create(ctx context.Context, name string, wanted client.TopicSetti
 			return err
 		}
 	}
-	if !c.finalized() { // the framing line cannot take a value with a newline yet
-		wanted.Framing = message.Length
-	}
 	d, err := c.cfg.Topics.Create(ctx, name, topicMode)
 	if err != nil {
 		return err
 	}
 	err = c.cfg.Topics.Set(ctx, d, func(s *client.TopicSettings) error {
-		s.Partitions, s.Framing, s.Compact = max(s.Partitions, wanted.Partitions), wanted.Framing, wanted.Compact
+		s.Partitions, s.Framing, s.Compact = max(s.Partitions, wanted.Partitions), message.Length, wanted.Compact
 		s.Retention, s.RetentionBytes, s.Kafka = wanted.Retention, wanted.RetentionBytes, wanted.Kafka
 		s.SegmentBytes = cmp.Or(wanted.SegmentBytes, s.SegmentBytes)
 		return nil
