@@ -46,7 +46,11 @@ func (s *store) removeAbandoned() error {
 			r.user = s.self
 			err := r.run(func(r *request) error { return r.removeIfAbandoned(u.Key, u.UploadID) })
 			if refusal, ok := errors.AsType[s3err.S3Error](err); ok && refusal.StatusCode() == http.StatusNotFound {
-				r.dropIndex(u.UploadID) // the upload or its bucket has been removed through the mount
+				// The upload or its bucket has been removed through the mount, or renamed, and may then come back.
+				link, err := os.Lstat(r.indexPath(u.UploadID))
+				if err == nil && time.Since(link.ModTime()) > abandonedAfter {
+					r.dropIndex(u.UploadID)
+				}
 			} else if !absent(err) {
 				first = cmp.Or(first, err)
 			}

@@ -194,6 +194,17 @@ func TestOnlyAbandonedUploadsAreRemoved(t *testing.T) {
 	}
 }
 
+func TestAYoungUploadOutlastsARenameOfItsDirectory(t *testing.T) {
+	r := newRig(t)
+	r.begin("/dir/k")
+	r.must(os.Rename(r.path("dir"), r.path("away")))
+	r.must(newStore(r.state, slog.Default()).removeAbandoned())
+	r.must(os.Rename(r.path("away"), r.path("dir")))
+	uploads, err := r.sdk().ListMultipartUploads(t.Context(), &s3.ListMultipartUploadsInput{Bucket: new("bucket")})
+	r.must(err)
+	r.equal(fmt.Sprint(len(uploads.Uploads)), "1")
+}
+
 func FuzzRegion(f *testing.F) {
 	f.Add("--b\r\nContent-Disposition: form-data; name=x-amz-credential\r\n\r\nk/d/auto/s3/aws4_request\r\n--b--")
 	f.Fuzz(func(t *testing.T, form string) {
