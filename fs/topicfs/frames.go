@@ -48,6 +48,7 @@ type frameWriter struct {
 	short      int    // bytes that were taken of a write whose rest the writer is to send again
 	refused    bool   // the last write was: tail is not a whole line
 	sawNewline bool
+	tookText   bool // although the topic's framing is length
 	endedEarly bool // the last line was committed without its newline, which may still come
 	flushed    bool // since the last write
 	closes     synth.CloseTracker
@@ -87,7 +88,9 @@ func (w *frameWriter) Write(ctx context.Context, data []byte, off int64) (int, e
 		if w.refused { // it may be the message whose length was refused
 			return 0, invalid("the topic's framing is length, and the write before was refused; open the log again")
 		}
-		w.framing, w.rule = message.Line, logRule(message.Line, w.hold)
+		w.framing, w.rule, w.tookText = message.Line, logRule(message.Line, w.hold), true
+	} else if w.tookText && len(w.tail) == 0 && len(data) > 0 && data[0] == 0 {
+		w.framing, w.rule, w.endedEarly = message.Length, logRule(message.Length, w.hold), false
 	}
 	w.due, w.flushed, w.fence = time.Time{}, false, dc.FenceOf(ctx)
 	w.sawNewline = w.sawNewline || bytes.IndexByte(data, '\n') >= 0

@@ -184,6 +184,7 @@ func TestTextIsLinesInATopicThatIsFramedByLength(t *testing.T) {
 	members(t, 1)[0].expect(t, `mkdir l; echo framing length > l/.dc/ctl
 		echo 42 >> l/log; printf 'order 1\nb' >> l/log; { printf '\0\0\0\2'; echo c; } >> l/log
 		{ printf '\2\0\0\0' || echo d; } 2> /dev/null >> l/log || echo refused
+		{ echo e; printf '\0\0\0\2f\n'; } >> l/log
 		tr '\0-\7\n' '0-7|' < l/log`,
-		"refused\n0002420007order 10001b0002c|")
+		"refused\n0002420007order 10001b0002c|0001e0002f|")
 }
