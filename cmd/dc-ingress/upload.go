@@ -156,7 +156,8 @@ func (x *exchange) finishUpload() bool {
 			return false
 		}
 		_ = x.FlushError()
-		if x.request.ContentLength < 0 {
+		hasEnded := x.request.ProtoMajor == 1 && x.Header().Get("Content-Length") != "" // as far as the client can tell
+		if x.request.ContentLength < 0 && !hasEnded {
 			x.body.setTimeout(acceptedTimeout)
 		}
 		<-x.upload.done
