@@ -86,9 +86,13 @@ func (t *Topics) offsets(
 				})
 			found[i] = r.GetOffsets()
 			for _, start := range r.GetStarts() {
-				committed := func(o *command.TopicOffset) bool { return o.Partition == start.Partition }
-				if start.Stamp.GetEpoch() < epoch && !slices.ContainsFunc(found[i], committed) {
+				same := func(o *command.TopicOffset) bool { return o.Partition == start.Partition }
+				switch at := slices.IndexFunc(found[i], same); {
+				case start.Stamp.GetEpoch() >= epoch:
+				case at < 0:
 					found[i] = append(found[i], start)
+				case found[i][at].Offset < 0: // it was deleted
+					found[i][at] = start
 				}
 			}
 			return t.notYet(ctx, d, group, l.groups[i], err)

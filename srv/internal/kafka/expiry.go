@@ -42,7 +42,7 @@ func (s *Server) expireGroups(ctx context.Context, cs *coordinators) {
 		for _, name := range names {
 			d, err := s.cfg.Topics.Topic(ctx, name)
 			if err == nil {
-				err = s.expireIn(ctx, co, d, most)
+				err = s.expireIn(ctx, co, d, most, true)
 			}
 			if err != nil && !errors.Is(err, dc.NotFound) {
 				failed = err
@@ -54,8 +54,9 @@ func (s *Server) expireGroups(ctx context.Context, cs *coordinators) {
 	}
 }
 
-// expireIn renews the groups of a topic that have members, and removes up to so many others that have expired.
-func (s *Server) expireIn(ctx context.Context, co *coordinator, d client.Descriptor, most int) error {
+// expireIn renews the groups of a topic that have members, and removes up to so many others that have expired. Those
+// that have committed go only withOffsets.
+func (s *Server) expireIn(ctx context.Context, co *coordinator, d client.Descriptor, most int, withOffsets bool) error {
 	ctx = dc.WithPrincipal(ctx, dc.System(s.cfg.Node))
 	groups, err := s.cfg.Topics.ExpiringGroups(ctx, d)
 	if err != nil {
@@ -69,7 +70,7 @@ func (s *Server) expireIn(ctx context.Context, co *coordinator, d client.Descrip
 			if err := s.cfg.Topics.RenewGroup(ctx, d, name); err != nil {
 				return err
 			}
-		case !used && expiresMs <= nowMs && len(expired) < most:
+		case !used && expiresMs <= nowMs && len(expired) < most && (withOffsets || expiresMs == topic.NothingCommitted):
 			expired = append(expired, name)
 		}
 	}
@@ -88,12 +89,13 @@ func (s *Server) expireIn(ctx context.Context, co *coordinator, d client.Descrip
 	return cmp.Or(errs...)
 }
 
-// withRoom calls fn, which may create a group. If the topic has too many, it removes expired ones and tries again.
+// withRoom calls fn, which may create a group. If the topic has too many, it removes unused ones without offsets and
+// tries again.
 func (s *Server) withRoom(ctx context.Context, co *coordinator, d client.Descriptor, fn func() error) error {
 	if err := fn(); !errors.Is(err, dc.NoSpace) {
 		return err
 	}
-	if err := s.expireIn(ctx, co, d, expiredForRoom); err != nil {
+	if err := s.expireIn(ctx, co, d, expiredForRoom, false); err != nil {
 		return err
 	}
 	return fn()

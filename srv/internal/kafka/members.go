@@ -76,7 +76,13 @@ func (c *conn) join(ctx context.Context, r *kmsg.JoinGroupRequest) (none group.J
 		return none, err
 	}
 	c.release()
-	return co.Join(ctx, j)
+	joined, err := co.Join(ctx, j)
+	if err == nil && who.Instance != "" { // the next coordinator would otherwise fence it with the id that it replaces
+		if err := co.awaitSaved(ctx); err != nil {
+			return none, err
+		}
+	}
+	return joined, err
 }
 
 // subscribedTopics reads the start of a consumer's metadata, which is the same in all versions. Only the group's
