@@ -33,12 +33,18 @@ type holder struct {
 	impatient atomic.Bool
 	silent    chan struct{}
 	cutOff    func()
+	changing  sync.Mutex // delays the cut until the change to be lost is complete
 }
 
 func newHolder(t *testing.T, opts ...datatest.Option) *holder {
 	h := &holder{silent: make(chan struct{})}
 	h.batches.Store(math.MaxInt64)
-	h.cutOff = sync.OnceFunc(func() { h.c.Deafen(2, true); close(h.silent) })
+	h.cutOff = sync.OnceFunc(func() {
+		h.changing.Lock()
+		defer h.changing.Unlock()
+		h.c.Deafen(2, true)
+		close(h.silent)
+	})
 	line := func(from, _ dc.NodeID, cc grpc.ClientConnInterface) grpc.ClientConnInterface {
 		if from != 2 {
 			return cc
@@ -62,8 +68,12 @@ func (h *holder) reconnect() {
 func (h *holder) lose(t *testing.T, change func() error) {
 	t.Helper()
 	check(t, crashtest.Sync(h.a))
-	h.batches.Store(0)
-	check(t, change())
+	func() {
+		h.changing.Lock()
+		defer h.changing.Unlock()
+		h.batches.Store(0)
+		check(t, change())
+	}()
 	h.awaitCutOff(t)
 }
 
