@@ -86,24 +86,25 @@ func (s *source) requestedWait() time.Duration { return time.Until(time.Unix(0, 
 func (s *source) resolve(
 	ctx context.Context, ref imagestore.Ref, store Store,
 ) (root oci.Descriptor, text []byte, err error) {
+	name := cmp.Or(ref.Digest.String(), ref.Tag)
 	_, missing := store.find(ref, s.options.Architectures)
 	fetch := func(ctx context.Context, _ func()) error {
 		if missing == nil {
-			d, err := s.repo.Resolve(ctx, cmp.Or(ref.Digest.String(), ref.Tag))
+			d, err := s.repo.Resolve(ctx, name)
 			if err == nil {
-				root = oci.Descriptor{MediaType: d.MediaType, Digest: cmp.Or(ref.Digest, d.Digest), Size: d.Size}
+				root = rootOf(ref, d)
 				text, err = store.read(root)
 			}
 			if err == nil || s.requestedWait() > 0 { // otherwise GET has the manifest, or the reason
 				return err
 			}
 		}
-		d, body, err := s.repo.FetchReference(ctx, cmp.Or(ref.Digest.String(), ref.Tag))
+		d, body, err := s.repo.FetchReference(ctx, name)
 		if err != nil {
 			return err
 		}
 		defer body.Close()
-		root = oci.Descriptor{MediaType: d.MediaType, Digest: cmp.Or(ref.Digest, d.Digest), Size: d.Size}
+		root = rootOf(ref, d)
 		text, err = readVerified(body, root)
 		return err
 	}
@@ -113,6 +114,11 @@ func (s *source) resolve(
 		err = s.retry(ctx, fetch)
 	}
 	return root, text, err
+}
+
+// rootOf describes what a reference names. A digest in the reference counts, whatever the registry has answered.
+func rootOf(ref imagestore.Ref, d oci.Descriptor) oci.Descriptor {
+	return oci.Descriptor{MediaType: d.MediaType, Digest: cmp.Or(ref.Digest, d.Digest), Size: d.Size}
 }
 
 func isLoopback(host string) bool {
