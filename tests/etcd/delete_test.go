@@ -2,7 +2,6 @@ package etcd
 
 import (
 	"fmt"
-	"os"
 	"strings"
 	"testing"
 	"time"
@@ -49,9 +48,6 @@ func deleteLargePrefixes(t *testing.T, cl *clientv3.Client) {
 }
 
 func TestAFullKeySpaceIsDeletedByOneCall(t *testing.T) {
-	if os.Getenv("DC_LONG") == "" {
-		t.Skip("set DC_LONG")
-	}
 	cl := connect(t, start(t).endpoints...)
 	fill(t, cl, "k/", dc.MaxKeySpaceKeys, 200)
 	began := time.Now()
