@@ -106,6 +106,10 @@ func (p *parser) check() error {
 		{len(fmt.Sprint(s.Constraints, s.Prefer, s.Spread)) > MaxConstraintBytes, "constraints", "constraints of more than 4 KiB (MaxConstraintBytes): give those nodes a label"},
 		{s.Host && (s.Image != "" || len(s.Mounts) > 0), "host", "image and mounts need a sandbox"},
 		{
+			s.OwnUsers && (s.Image != "" || s.Host || s.User != ""), "own-users",
+			"own-users makes a task the root of its own sandbox: leave out image, host and user",
+		},
+		{
 			s.Preemptible && (s.Need[work.GPU] > 0 || len(s.StaticPorts()) > 0), "preemptible",
 			"GPUs and static ports cannot be borrowed from other tasks",
 		},
@@ -124,7 +128,7 @@ func (p *parser) check() error {
 	p.checkOverridden("count", s.Count)
 	p.checkOverridden("parallel", s.Parallel)
 	return cmp.Or(p.checkMounts(), p.checkVolumes(), p.checkNetwork(), p.checkIngress(), p.checkOOM(), p.checkArgs(),
-		p.checkSurge(), p.checkPullSecret(), p.checkSbatch(),
+		p.checkSurge(), p.checkPullSecret(), p.checkSbatch(), p.checkDisks(),
 		p.checkDisconnected(), p.checkCheck("health", &s.Health), p.checkCheck("live", &s.Live))
 }
 

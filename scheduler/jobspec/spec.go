@@ -51,6 +51,8 @@ type Spec struct {
 	Metrics string   // the name of the port whose /metrics is scraped
 	Secrets []string // names in /dc/auth/secrets
 
+	OwnUsers bool // a task without an image is root of a user namespace with its owner's range of ids
+
 	Private         bool     // tasks have a network of their own
 	Connect, Accept []string // the services that they reach, and the jobs that reach them
 
@@ -184,8 +186,11 @@ func (s *Spec) Requires() []Constraint {
 	if s.Image != "" {
 		all = append(all, Constraint{ImagesLabel, "==", "true"})
 	}
-	if len(s.Secrets) > 0 || len(s.Mounts) > 0 || len(s.Volumes) > 0 || s.Private {
+	if len(s.Secrets) > 0 || len(s.Mounts) > 0 || len(s.Volumes) > 0 || s.Private || s.OwnUsers {
 		all = append(all, Constraint{SandboxLabel, "==", "true"})
+	}
+	if s.HasDisk() {
+		all = append(all, Constraint{DisksLabel, "==", "true"})
 	}
 	return all
 }

@@ -34,6 +34,8 @@ type Submission struct {
 
 	// UnitBLine is likewise the line of a size with the unit B.
 	UnitBLine int
+
+	Key014 string // a key in Text that release 0.13 does not know
 }
 
 // keys013 are the keys that release 0.12 cannot read.
@@ -89,6 +91,12 @@ func ReadWithTrees(text []byte, format012 dc.Gate, trees []string) (*Submission,
 	if kept.unitBLine != 0 {
 		sub.UnitBLine = p.unitBLine
 	}
+	if _, said := kept.seen["own-users"]; said {
+		sub.Key014 = "own-users"
+	}
+	if kept.spec.HasDisk() {
+		sub.Key014 = "volumes: disk"
+	}
 	_, named := p.options["job-name"]
 	sub.Spec, sub.Sbatch = kept.spec, p.obeyed
 	sub.SharedName = (named || p.spec.FromSbatch()) && p.spec.Name != "" && p.spec.Kind == work.Job_BATCH
@@ -130,6 +138,9 @@ func (s *Submission) CheckFormat013(format013 dc.Gate) error {
 // CheckFormat014 refuses a spec that release 0.13 cannot read while the gate of 0.14 is shut.
 func (s *Submission) CheckFormat014(format014 dc.Gate) error {
 	shut := format014.Check()
+	if shut != nil && s.Key014 != "" {
+		return dc.Errorf(dc.Unsupported, "job.parse", "", "%s: %w", s.Key014, shut)
+	}
 	for _, r := range s.Spec.Ingress {
 		if shut != nil && r.Timeout != 0 {
 			return dc.Errorf(dc.Unsupported, "job.parse", "", "ingress: timeout: %w", shut)

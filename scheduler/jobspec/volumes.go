@@ -24,7 +24,8 @@ type Volume struct {
 	Source    string // clean, in [DataPath], with the variables that [Volume.SourceFor] replaces
 	Local     string // the name of a directory on the node's disk
 	ReadOnly  bool
-	Exclusive bool // one task at a time in the whole cluster has Source
+	Exclusive bool  // one task at a time in the whole cluster has Source
+	DiskMiB   int64 // if not 0, Source holds the image of a filesystem of this size, which is the volume
 }
 
 // sourceVariables are those of a task's environment that a source may contain.
@@ -50,7 +51,8 @@ func (s *Spec) HasLocalVolume() bool {
 // Overlap tells whether two clean paths are the same, or one is inside the other.
 func Overlap(a, b string) bool { return strings.HasPrefix(a+"/", b+"/") || strings.HasPrefix(b, a+"/") }
 
-// volumes takes the short form: TARGET=SOURCE or TARGET=local:NAME, followed by :read-only and :exclusive.
+// volumes takes the short form: TARGET=SOURCE or TARGET=local:NAME, followed by :read-only, :exclusive and
+// :disk=SIZE.
 func (s *Spec) volumes() value {
 	set := func(item string) error {
 		target, rest, ok := strings.Cut(item, "=")
@@ -72,7 +74,13 @@ func (s *Spec) volumes() value {
 			case "exclusive":
 				v.Exclusive = true
 			default:
-				return fmt.Errorf("%.80s: %.40q is neither read-only nor exclusive", target, option)
+				size, ok := strings.CutPrefix(option, "disk=")
+				if !ok {
+					return fmt.Errorf("%.80s: %.40q is neither read-only nor exclusive nor disk=SIZE", target, option)
+				}
+				if err := v.disk().set(size); err != nil {
+					return fmt.Errorf("%.80s: disk: %w", target, err)
+				}
 			}
 		}
 		return s.addVolume(v)
@@ -94,6 +102,7 @@ func (v *Volume) fields() []key {
 		{"local", text(&v.Local, unchecked), "in place of source: the name of a directory on the node's disk"},
 		{"read-only", boolean(&v.ReadOnly), "the task cannot change the volume"},
 		{"exclusive", boolean(&v.Exclusive), "one task at a time has the source, and earlier ones are fenced"},
+		{"disk", v.disk(), "the size of a filesystem that is kept in the source; its tasks run on one node"},
 	}
 }
 

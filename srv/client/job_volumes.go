@@ -46,6 +46,32 @@ func (j *Jobs) openVolumes(
 	}
 }
 
+// AttachDisk makes this node the only writer of the image of a disk that the attempt holds, and returns the token for
+// its commits. Every call makes the earlier tokens stale. It blocks until ctx ends while a group has no leader. Only a
+// daemon may ask.
+func (j *Jobs) AttachDisk(ctx context.Context, a *work.Attempt, fence, image uint64) (token uint64, err error) {
+	request := func(h *dcpb.Header) *dcpb.JobsAttachDiskRequest {
+		return &dcpb.JobsAttachDiskRequest{Header: h, Job: a.Job, Task: a.Task, Fence: fence, Image: image}
+	}
+	for {
+		once, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+		r, err := callJobs(once, j, j.c.Query, dcpb.JobsClient.AttachDisk, request)
+		cancel()
+		if !retriable(err) || !retry.Sleep(ctx, retry.Around(firstBackoff)) {
+			return r.GetToken(), err
+		}
+	}
+}
+
+// Disks is [Jobs.Volumes] for disks.
+func (j *Jobs) Disks(ctx context.Context, from uint64) ([]*work.Volume, error) {
+	if j.c.cfg.Formats.Check(dc.Format014) != nil {
+		return nil, nil
+	}
+	r, err := queryJobs(ctx, j, dcpb.JobsClient.Volumes, &dcpb.JobsQuery{Name: "disks", From: from})
+	return r.GetVolumes(), err
+}
+
 // Volumes returns a page of the exclusive volumes that the caller may see, from an inode on. It is empty at the end.
 func (j *Jobs) Volumes(ctx context.Context, from uint64) ([]*work.Volume, error) {
 	if j.c.cfg.Formats.Check(dc.Format013) != nil { // there are none, and the leader may not know the call
@@ -55,8 +81,8 @@ func (j *Jobs) Volumes(ctx context.Context, from uint64) ([]*work.Volume, error)
 	return r.GetVolumes(), err
 }
 
-// HeldVolumes returns all exclusive volumes that tasks hold. Those that the caller may not see have only their inodes,
-// and a leader of 0.13 leaves them out.
+// HeldVolumes returns all exclusive volumes and disks that tasks hold. Those that the caller may not see have only
+// their inodes, and a leader of 0.13 leaves them out.
 func (j *Jobs) HeldVolumes(ctx context.Context) (held []*work.Volume, _ error) {
 	if j.c.cfg.Formats.Check(dc.Format013) != nil {
 		return nil, nil

@@ -1489,6 +1489,126 @@ func (x *JobsVolumes) GetLocal() []*work.LocalVolume {
 	return nil
 }
 
+type JobsAttachDiskRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Job           uint64                 `protobuf:"varint,2,opt,name=job,proto3" json:"job,omitempty"`
+	Task          uint32                 `protobuf:"varint,3,opt,name=task,proto3" json:"task,omitempty"`
+	Fence         uint64                 `protobuf:"varint,4,opt,name=fence,proto3" json:"fence,omitempty"`
+	Image         uint64                 `protobuf:"varint,5,opt,name=image,proto3" json:"image,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsAttachDiskRequest) Reset() {
+	*x = JobsAttachDiskRequest{}
+	mi := &file_job_service_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsAttachDiskRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsAttachDiskRequest) ProtoMessage() {}
+
+func (x *JobsAttachDiskRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobsAttachDiskRequest.ProtoReflect.Descriptor instead.
+func (*JobsAttachDiskRequest) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *JobsAttachDiskRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *JobsAttachDiskRequest) GetJob() uint64 {
+	if x != nil {
+		return x.Job
+	}
+	return 0
+}
+
+func (x *JobsAttachDiskRequest) GetTask() uint32 {
+	if x != nil {
+		return x.Task
+	}
+	return 0
+}
+
+func (x *JobsAttachDiskRequest) GetFence() uint64 {
+	if x != nil {
+		return x.Fence
+	}
+	return 0
+}
+
+func (x *JobsAttachDiskRequest) GetImage() uint64 {
+	if x != nil {
+		return x.Image
+	}
+	return 0
+}
+
+type JobsDiskToken struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Token         uint64                 `protobuf:"varint,1,opt,name=token,proto3" json:"token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsDiskToken) Reset() {
+	*x = JobsDiskToken{}
+	mi := &file_job_service_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsDiskToken) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsDiskToken) ProtoMessage() {}
+
+func (x *JobsDiskToken) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobsDiskToken.ProtoReflect.Descriptor instead.
+func (*JobsDiskToken) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *JobsDiskToken) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
 type JobsRemoveVolumeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1499,7 +1619,7 @@ type JobsRemoveVolumeRequest struct {
 
 func (x *JobsRemoveVolumeRequest) Reset() {
 	*x = JobsRemoveVolumeRequest{}
-	mi := &file_job_service_proto_msgTypes[28]
+	mi := &file_job_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1511,7 +1631,7 @@ func (x *JobsRemoveVolumeRequest) String() string {
 func (*JobsRemoveVolumeRequest) ProtoMessage() {}
 
 func (x *JobsRemoveVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[28]
+	mi := &file_job_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1524,7 +1644,7 @@ func (x *JobsRemoveVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsRemoveVolumeRequest.ProtoReflect.Descriptor instead.
 func (*JobsRemoveVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{28}
+	return file_job_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *JobsRemoveVolumeRequest) GetHeader() *Header {
@@ -1552,7 +1672,7 @@ type JobsImagesRequest struct {
 
 func (x *JobsImagesRequest) Reset() {
 	*x = JobsImagesRequest{}
-	mi := &file_job_service_proto_msgTypes[29]
+	mi := &file_job_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1564,7 +1684,7 @@ func (x *JobsImagesRequest) String() string {
 func (*JobsImagesRequest) ProtoMessage() {}
 
 func (x *JobsImagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[29]
+	mi := &file_job_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1577,7 +1697,7 @@ func (x *JobsImagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsImagesRequest.ProtoReflect.Descriptor instead.
 func (*JobsImagesRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{29}
+	return file_job_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *JobsImagesRequest) GetHeader() *Header {
@@ -1613,7 +1733,7 @@ type JobsImages struct {
 
 func (x *JobsImages) Reset() {
 	*x = JobsImages{}
-	mi := &file_job_service_proto_msgTypes[30]
+	mi := &file_job_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1625,7 +1745,7 @@ func (x *JobsImages) String() string {
 func (*JobsImages) ProtoMessage() {}
 
 func (x *JobsImages) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[30]
+	mi := &file_job_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1638,7 +1758,7 @@ func (x *JobsImages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsImages.ProtoReflect.Descriptor instead.
 func (*JobsImages) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{30}
+	return file_job_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *JobsImages) GetStore() string {
@@ -1687,7 +1807,7 @@ type JobsBatchesRequest struct {
 
 func (x *JobsBatchesRequest) Reset() {
 	*x = JobsBatchesRequest{}
-	mi := &file_job_service_proto_msgTypes[31]
+	mi := &file_job_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1699,7 +1819,7 @@ func (x *JobsBatchesRequest) String() string {
 func (*JobsBatchesRequest) ProtoMessage() {}
 
 func (x *JobsBatchesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[31]
+	mi := &file_job_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1712,7 +1832,7 @@ func (x *JobsBatchesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsBatchesRequest.ProtoReflect.Descriptor instead.
 func (*JobsBatchesRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{31}
+	return file_job_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *JobsBatchesRequest) GetHeader() *Header {
@@ -1782,7 +1902,7 @@ type JobsBatches struct {
 
 func (x *JobsBatches) Reset() {
 	*x = JobsBatches{}
-	mi := &file_job_service_proto_msgTypes[32]
+	mi := &file_job_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1794,7 +1914,7 @@ func (x *JobsBatches) String() string {
 func (*JobsBatches) ProtoMessage() {}
 
 func (x *JobsBatches) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[32]
+	mi := &file_job_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1807,7 +1927,7 @@ func (x *JobsBatches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsBatches.ProtoReflect.Descriptor instead.
 func (*JobsBatches) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{32}
+	return file_job_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *JobsBatches) GetBatches() []*JobsBatches_Batch {
@@ -1841,7 +1961,7 @@ type JobsImages_Use struct {
 
 func (x *JobsImages_Use) Reset() {
 	*x = JobsImages_Use{}
-	mi := &file_job_service_proto_msgTypes[35]
+	mi := &file_job_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1853,7 +1973,7 @@ func (x *JobsImages_Use) String() string {
 func (*JobsImages_Use) ProtoMessage() {}
 
 func (x *JobsImages_Use) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[35]
+	mi := &file_job_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1866,7 +1986,7 @@ func (x *JobsImages_Use) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsImages_Use.ProtoReflect.Descriptor instead.
 func (*JobsImages_Use) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{30, 0}
+	return file_job_service_proto_rawDescGZIP(), []int{32, 0}
 }
 
 func (x *JobsImages_Use) GetJob() string {
@@ -1894,7 +2014,7 @@ type JobsBatchesRequest_Position struct {
 
 func (x *JobsBatchesRequest_Position) Reset() {
 	*x = JobsBatchesRequest_Position{}
-	mi := &file_job_service_proto_msgTypes[36]
+	mi := &file_job_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1906,7 +2026,7 @@ func (x *JobsBatchesRequest_Position) String() string {
 func (*JobsBatchesRequest_Position) ProtoMessage() {}
 
 func (x *JobsBatchesRequest_Position) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[36]
+	mi := &file_job_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1919,7 +2039,7 @@ func (x *JobsBatchesRequest_Position) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsBatchesRequest_Position.ProtoReflect.Descriptor instead.
 func (*JobsBatchesRequest_Position) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{31, 0}
+	return file_job_service_proto_rawDescGZIP(), []int{33, 0}
 }
 
 func (x *JobsBatchesRequest_Position) GetEndedMs() int64 {
@@ -1950,7 +2070,7 @@ type JobsBatches_Batch struct {
 
 func (x *JobsBatches_Batch) Reset() {
 	*x = JobsBatches_Batch{}
-	mi := &file_job_service_proto_msgTypes[37]
+	mi := &file_job_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1962,7 +2082,7 @@ func (x *JobsBatches_Batch) String() string {
 func (*JobsBatches_Batch) ProtoMessage() {}
 
 func (x *JobsBatches_Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[37]
+	mi := &file_job_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1975,7 +2095,7 @@ func (x *JobsBatches_Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsBatches_Batch.ProtoReflect.Descriptor instead.
 func (*JobsBatches_Batch) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{32, 0}
+	return file_job_service_proto_rawDescGZIP(), []int{34, 0}
 }
 
 func (x *JobsBatches_Batch) GetJob() *work.Job {
@@ -2120,7 +2240,15 @@ const file_job_service_proto_rawDesc = "" +
 	"\x04made\x18\a \x01(\bR\x04made\"j\n" +
 	"\vJobsVolumes\x12,\n" +
 	"\avolumes\x18\x01 \x03(\v2\x12.dc.work.v1.VolumeR\avolumes\x12-\n" +
-	"\x05local\x18\x02 \x03(\v2\x17.dc.work.v1.LocalVolumeR\x05local\"T\n" +
+	"\x05local\x18\x02 \x03(\v2\x17.dc.work.v1.LocalVolumeR\x05local\"\x90\x01\n" +
+	"\x15JobsAttachDiskRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
+	"\x03job\x18\x02 \x01(\x04R\x03job\x12\x12\n" +
+	"\x04task\x18\x03 \x01(\rR\x04task\x12\x14\n" +
+	"\x05fence\x18\x04 \x01(\x04R\x05fence\x12\x14\n" +
+	"\x05image\x18\x05 \x01(\x04R\x05image\"%\n" +
+	"\rJobsDiskToken\x12\x14\n" +
+	"\x05token\x18\x01 \x01(\x04R\x05token\"T\n" +
 	"\x17JobsRemoveVolumeRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\fR\x04path\"f\n" +
@@ -2164,8 +2292,7 @@ const file_job_service_proto_rawDesc = "" +
 	"\n" +
 	"NodesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x012\xdd\n" +
-	"\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x012\x9f\v\n" +
 	"\x04Jobs\x123\n" +
 	"\x06Submit\x12\x18.dc.v1.JobsSubmitRequest\x1a\x0f.dc.v1.JobsText\x122\n" +
 	"\x05Check\x12\x18.dc.v1.JobsSubmitRequest\x1a\x0f.dc.v1.JobsText\x121\n" +
@@ -2188,7 +2315,9 @@ const file_job_service_proto_rawDesc = "" +
 	"\x06Placed\x12\x18.dc.v1.JobsPlacedRequest\x1a\x11.dc.v1.JobsPlaced\x12@\n" +
 	"\vOpenVolumes\x12\x1d.dc.v1.JobsOpenVolumesRequest\x1a\x12.dc.v1.JobsVolumes\x12/\n" +
 	"\aVolumes\x12\x10.dc.v1.JobsQuery\x1a\x12.dc.v1.JobsVolumes\x12?\n" +
-	"\fRemoveVolume\x12\x1e.dc.v1.JobsRemoveVolumeRequest\x1a\x0f.dc.v1.JobsText\x125\n" +
+	"\fRemoveVolume\x12\x1e.dc.v1.JobsRemoveVolumeRequest\x1a\x0f.dc.v1.JobsText\x12@\n" +
+	"\n" +
+	"AttachDisk\x12\x1c.dc.v1.JobsAttachDiskRequest\x1a\x14.dc.v1.JobsDiskToken\x125\n" +
 	"\x06Images\x12\x18.dc.v1.JobsImagesRequest\x1a\x11.dc.v1.JobsImages\x128\n" +
 	"\aBatches\x12\x19.dc.v1.JobsBatchesRequest\x1a\x12.dc.v1.JobsBatches\x121\n" +
 	"\x05Chown\x12\x17.dc.v1.JobsChownRequest\x1a\x0f.dc.v1.JobsText\x12A\n" +
@@ -2213,7 +2342,7 @@ func file_job_service_proto_rawDescGZIP() []byte {
 	return file_job_service_proto_rawDescData
 }
 
-var file_job_service_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
+var file_job_service_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_job_service_proto_goTypes = []any{
 	(*LeasesBeginRequest)(nil),          // 0: dc.v1.LeasesBeginRequest
 	(*LeasesBeginReply)(nil),            // 1: dc.v1.LeasesBeginReply
@@ -2243,153 +2372,158 @@ var file_job_service_proto_goTypes = []any{
 	(*JobsPlaced)(nil),                  // 25: dc.v1.JobsPlaced
 	(*JobsOpenVolumesRequest)(nil),      // 26: dc.v1.JobsOpenVolumesRequest
 	(*JobsVolumes)(nil),                 // 27: dc.v1.JobsVolumes
-	(*JobsRemoveVolumeRequest)(nil),     // 28: dc.v1.JobsRemoveVolumeRequest
-	(*JobsImagesRequest)(nil),           // 29: dc.v1.JobsImagesRequest
-	(*JobsImages)(nil),                  // 30: dc.v1.JobsImages
-	(*JobsBatchesRequest)(nil),          // 31: dc.v1.JobsBatchesRequest
-	(*JobsBatches)(nil),                 // 32: dc.v1.JobsBatches
-	nil,                                 // 33: dc.v1.JobsTasks.NodesEntry
-	nil,                                 // 34: dc.v1.JobsEvents.NodesEntry
-	(*JobsImages_Use)(nil),              // 35: dc.v1.JobsImages.Use
-	(*JobsBatchesRequest_Position)(nil), // 36: dc.v1.JobsBatchesRequest.Position
-	(*JobsBatches_Batch)(nil),           // 37: dc.v1.JobsBatches.Batch
-	nil,                                 // 38: dc.v1.JobsBatches.NodesEntry
-	(*Header)(nil),                      // 39: dc.v1.Header
-	(*work.Attempt)(nil),                // 40: dc.work.v1.Attempt
-	(*work.Control)(nil),                // 41: dc.work.v1.Control
-	(*work.Settings)(nil),               // 42: dc.work.v1.Settings
-	(*work.Job)(nil),                    // 43: dc.work.v1.Job
-	(*work.Version)(nil),                // 44: dc.work.v1.Version
-	(*work.Task)(nil),                   // 45: dc.work.v1.Task
-	(*work.Events)(nil),                 // 46: dc.work.v1.Events
-	(*work.Endpoint)(nil),               // 47: dc.work.v1.Endpoint
-	(*work.Load)(nil),                   // 48: dc.work.v1.Load
-	(*work.Node)(nil),                   // 49: dc.work.v1.Node
-	(*work.Heartbeat)(nil),              // 50: dc.work.v1.Heartbeat
-	(*work.Outcome)(nil),                // 51: dc.work.v1.Outcome
-	(*work.Look)(nil),                   // 52: dc.work.v1.Look
-	(*work.Exec)(nil),                   // 53: dc.work.v1.Exec
-	(*work.Placed)(nil),                 // 54: dc.work.v1.Placed
-	(*work.Owner)(nil),                  // 55: dc.work.v1.Owner
-	(*work.Volume)(nil),                 // 56: dc.work.v1.Volume
-	(*work.LocalVolume)(nil),            // 57: dc.work.v1.LocalVolume
-	(*work.Sbatch)(nil),                 // 58: dc.work.v1.Sbatch
-	(*work.Orders)(nil),                 // 59: dc.work.v1.Orders
-	(*work.Sight)(nil),                  // 60: dc.work.v1.Sight
-	(*work.ExecOutput)(nil),             // 61: dc.work.v1.ExecOutput
+	(*JobsAttachDiskRequest)(nil),       // 28: dc.v1.JobsAttachDiskRequest
+	(*JobsDiskToken)(nil),               // 29: dc.v1.JobsDiskToken
+	(*JobsRemoveVolumeRequest)(nil),     // 30: dc.v1.JobsRemoveVolumeRequest
+	(*JobsImagesRequest)(nil),           // 31: dc.v1.JobsImagesRequest
+	(*JobsImages)(nil),                  // 32: dc.v1.JobsImages
+	(*JobsBatchesRequest)(nil),          // 33: dc.v1.JobsBatchesRequest
+	(*JobsBatches)(nil),                 // 34: dc.v1.JobsBatches
+	nil,                                 // 35: dc.v1.JobsTasks.NodesEntry
+	nil,                                 // 36: dc.v1.JobsEvents.NodesEntry
+	(*JobsImages_Use)(nil),              // 37: dc.v1.JobsImages.Use
+	(*JobsBatchesRequest_Position)(nil), // 38: dc.v1.JobsBatchesRequest.Position
+	(*JobsBatches_Batch)(nil),           // 39: dc.v1.JobsBatches.Batch
+	nil,                                 // 40: dc.v1.JobsBatches.NodesEntry
+	(*Header)(nil),                      // 41: dc.v1.Header
+	(*work.Attempt)(nil),                // 42: dc.work.v1.Attempt
+	(*work.Control)(nil),                // 43: dc.work.v1.Control
+	(*work.Settings)(nil),               // 44: dc.work.v1.Settings
+	(*work.Job)(nil),                    // 45: dc.work.v1.Job
+	(*work.Version)(nil),                // 46: dc.work.v1.Version
+	(*work.Task)(nil),                   // 47: dc.work.v1.Task
+	(*work.Events)(nil),                 // 48: dc.work.v1.Events
+	(*work.Endpoint)(nil),               // 49: dc.work.v1.Endpoint
+	(*work.Load)(nil),                   // 50: dc.work.v1.Load
+	(*work.Node)(nil),                   // 51: dc.work.v1.Node
+	(*work.Heartbeat)(nil),              // 52: dc.work.v1.Heartbeat
+	(*work.Outcome)(nil),                // 53: dc.work.v1.Outcome
+	(*work.Look)(nil),                   // 54: dc.work.v1.Look
+	(*work.Exec)(nil),                   // 55: dc.work.v1.Exec
+	(*work.Placed)(nil),                 // 56: dc.work.v1.Placed
+	(*work.Owner)(nil),                  // 57: dc.work.v1.Owner
+	(*work.Volume)(nil),                 // 58: dc.work.v1.Volume
+	(*work.LocalVolume)(nil),            // 59: dc.work.v1.LocalVolume
+	(*work.Sbatch)(nil),                 // 60: dc.work.v1.Sbatch
+	(*work.Orders)(nil),                 // 61: dc.work.v1.Orders
+	(*work.Sight)(nil),                  // 62: dc.work.v1.Sight
+	(*work.ExecOutput)(nil),             // 63: dc.work.v1.ExecOutput
 }
 var file_job_service_proto_depIdxs = []int32{
-	39, // 0: dc.v1.LeasesBeginRequest.header:type_name -> dc.v1.Header
-	39, // 1: dc.v1.LeasesRenewRequest.header:type_name -> dc.v1.Header
-	40, // 2: dc.v1.LeasesRenewRequest.attempts:type_name -> dc.work.v1.Attempt
-	39, // 3: dc.v1.JobsSubmitRequest.header:type_name -> dc.v1.Header
-	39, // 4: dc.v1.JobsControlRequest.header:type_name -> dc.v1.Header
-	41, // 5: dc.v1.JobsControlRequest.control:type_name -> dc.work.v1.Control
-	39, // 6: dc.v1.JobsChownRequest.header:type_name -> dc.v1.Header
-	39, // 7: dc.v1.JobsDependentsRequest.header:type_name -> dc.v1.Header
-	39, // 8: dc.v1.JobsConfigureRequest.header:type_name -> dc.v1.Header
-	42, // 9: dc.v1.JobsConfigureRequest.change:type_name -> dc.work.v1.Settings
-	39, // 10: dc.v1.JobsQuery.header:type_name -> dc.v1.Header
-	43, // 11: dc.v1.JobsList.jobs:type_name -> dc.work.v1.Job
-	44, // 12: dc.v1.JobsVersions.versions:type_name -> dc.work.v1.Version
-	45, // 13: dc.v1.JobsTasks.tasks:type_name -> dc.work.v1.Task
-	33, // 14: dc.v1.JobsTasks.nodes:type_name -> dc.v1.JobsTasks.NodesEntry
-	46, // 15: dc.v1.JobsEvents.events:type_name -> dc.work.v1.Events
-	34, // 16: dc.v1.JobsEvents.nodes:type_name -> dc.v1.JobsEvents.NodesEntry
-	47, // 17: dc.v1.JobsEndpoints.endpoints:type_name -> dc.work.v1.Endpoint
-	48, // 18: dc.v1.JobsLoads.loads:type_name -> dc.work.v1.Load
-	39, // 19: dc.v1.JobsRegisterRequest.header:type_name -> dc.v1.Header
-	49, // 20: dc.v1.JobsRegisterRequest.node:type_name -> dc.work.v1.Node
-	39, // 21: dc.v1.JobsSyncRequest.header:type_name -> dc.v1.Header
-	50, // 22: dc.v1.JobsSyncRequest.heartbeat:type_name -> dc.work.v1.Heartbeat
-	39, // 23: dc.v1.JobsReportRequest.header:type_name -> dc.v1.Header
-	51, // 24: dc.v1.JobsReportRequest.outcomes:type_name -> dc.work.v1.Outcome
-	39, // 25: dc.v1.AttemptsLookRequest.header:type_name -> dc.v1.Header
-	52, // 26: dc.v1.AttemptsLookRequest.look:type_name -> dc.work.v1.Look
-	39, // 27: dc.v1.AttemptsExecRequest.header:type_name -> dc.v1.Header
-	53, // 28: dc.v1.AttemptsExecRequest.exec:type_name -> dc.work.v1.Exec
-	39, // 29: dc.v1.JobsPlacedRequest.header:type_name -> dc.v1.Header
-	54, // 30: dc.v1.JobsPlaced.placed:type_name -> dc.work.v1.Placed
-	39, // 31: dc.v1.JobsOpenVolumesRequest.header:type_name -> dc.v1.Header
-	55, // 32: dc.v1.JobsOpenVolumesRequest.user:type_name -> dc.work.v1.Owner
-	56, // 33: dc.v1.JobsVolumes.volumes:type_name -> dc.work.v1.Volume
-	57, // 34: dc.v1.JobsVolumes.local:type_name -> dc.work.v1.LocalVolume
-	39, // 35: dc.v1.JobsRemoveVolumeRequest.header:type_name -> dc.v1.Header
-	39, // 36: dc.v1.JobsImagesRequest.header:type_name -> dc.v1.Header
-	35, // 37: dc.v1.JobsImages.uses:type_name -> dc.v1.JobsImages.Use
-	39, // 38: dc.v1.JobsBatchesRequest.header:type_name -> dc.v1.Header
-	36, // 39: dc.v1.JobsBatchesRequest.from:type_name -> dc.v1.JobsBatchesRequest.Position
-	37, // 40: dc.v1.JobsBatches.batches:type_name -> dc.v1.JobsBatches.Batch
-	38, // 41: dc.v1.JobsBatches.nodes:type_name -> dc.v1.JobsBatches.NodesEntry
-	36, // 42: dc.v1.JobsBatches.next:type_name -> dc.v1.JobsBatchesRequest.Position
-	43, // 43: dc.v1.JobsBatches.Batch.job:type_name -> dc.work.v1.Job
-	58, // 44: dc.v1.JobsBatches.Batch.summary:type_name -> dc.work.v1.Sbatch
-	45, // 45: dc.v1.JobsBatches.Batch.tasks:type_name -> dc.work.v1.Task
-	5,  // 46: dc.v1.Jobs.Submit:input_type -> dc.v1.JobsSubmitRequest
-	5,  // 47: dc.v1.Jobs.Check:input_type -> dc.v1.JobsSubmitRequest
-	5,  // 48: dc.v1.Jobs.Plan:input_type -> dc.v1.JobsSubmitRequest
-	6,  // 49: dc.v1.Jobs.Control:input_type -> dc.v1.JobsControlRequest
-	10, // 50: dc.v1.Jobs.Configure:input_type -> dc.v1.JobsConfigureRequest
-	11, // 51: dc.v1.Jobs.Get:input_type -> dc.v1.JobsQuery
-	11, // 52: dc.v1.Jobs.List:input_type -> dc.v1.JobsQuery
-	11, // 53: dc.v1.Jobs.Runs:input_type -> dc.v1.JobsQuery
-	11, // 54: dc.v1.Jobs.Versions:input_type -> dc.v1.JobsQuery
-	11, // 55: dc.v1.Jobs.Tasks:input_type -> dc.v1.JobsQuery
-	11, // 56: dc.v1.Jobs.Events:input_type -> dc.v1.JobsQuery
-	11, // 57: dc.v1.Jobs.Await:input_type -> dc.v1.JobsQuery
-	11, // 58: dc.v1.Jobs.Why:input_type -> dc.v1.JobsQuery
-	11, // 59: dc.v1.Jobs.Endpoints:input_type -> dc.v1.JobsQuery
-	11, // 60: dc.v1.Jobs.Loads:input_type -> dc.v1.JobsQuery
-	18, // 61: dc.v1.Jobs.Register:input_type -> dc.v1.JobsRegisterRequest
-	20, // 62: dc.v1.Jobs.Sync:input_type -> dc.v1.JobsSyncRequest
-	21, // 63: dc.v1.Jobs.Report:input_type -> dc.v1.JobsReportRequest
-	24, // 64: dc.v1.Jobs.Placed:input_type -> dc.v1.JobsPlacedRequest
-	26, // 65: dc.v1.Jobs.OpenVolumes:input_type -> dc.v1.JobsOpenVolumesRequest
-	11, // 66: dc.v1.Jobs.Volumes:input_type -> dc.v1.JobsQuery
-	28, // 67: dc.v1.Jobs.RemoveVolume:input_type -> dc.v1.JobsRemoveVolumeRequest
-	29, // 68: dc.v1.Jobs.Images:input_type -> dc.v1.JobsImagesRequest
-	31, // 69: dc.v1.Jobs.Batches:input_type -> dc.v1.JobsBatchesRequest
-	7,  // 70: dc.v1.Jobs.Chown:input_type -> dc.v1.JobsChownRequest
-	8,  // 71: dc.v1.Jobs.Dependents:input_type -> dc.v1.JobsDependentsRequest
-	22, // 72: dc.v1.Attempts.Look:input_type -> dc.v1.AttemptsLookRequest
-	23, // 73: dc.v1.Attempts.Exec:input_type -> dc.v1.AttemptsExecRequest
-	0,  // 74: dc.v1.Leases.Begin:input_type -> dc.v1.LeasesBeginRequest
-	2,  // 75: dc.v1.Leases.Renew:input_type -> dc.v1.LeasesRenewRequest
-	4,  // 76: dc.v1.Jobs.Submit:output_type -> dc.v1.JobsText
-	4,  // 77: dc.v1.Jobs.Check:output_type -> dc.v1.JobsText
-	4,  // 78: dc.v1.Jobs.Plan:output_type -> dc.v1.JobsText
-	4,  // 79: dc.v1.Jobs.Control:output_type -> dc.v1.JobsText
-	42, // 80: dc.v1.Jobs.Configure:output_type -> dc.work.v1.Settings
-	43, // 81: dc.v1.Jobs.Get:output_type -> dc.work.v1.Job
-	12, // 82: dc.v1.Jobs.List:output_type -> dc.v1.JobsList
-	12, // 83: dc.v1.Jobs.Runs:output_type -> dc.v1.JobsList
-	13, // 84: dc.v1.Jobs.Versions:output_type -> dc.v1.JobsVersions
-	14, // 85: dc.v1.Jobs.Tasks:output_type -> dc.v1.JobsTasks
-	15, // 86: dc.v1.Jobs.Events:output_type -> dc.v1.JobsEvents
-	43, // 87: dc.v1.Jobs.Await:output_type -> dc.work.v1.Job
-	4,  // 88: dc.v1.Jobs.Why:output_type -> dc.v1.JobsText
-	16, // 89: dc.v1.Jobs.Endpoints:output_type -> dc.v1.JobsEndpoints
-	17, // 90: dc.v1.Jobs.Loads:output_type -> dc.v1.JobsLoads
-	19, // 91: dc.v1.Jobs.Register:output_type -> dc.v1.JobsRegisterReply
-	59, // 92: dc.v1.Jobs.Sync:output_type -> dc.work.v1.Orders
-	4,  // 93: dc.v1.Jobs.Report:output_type -> dc.v1.JobsText
-	25, // 94: dc.v1.Jobs.Placed:output_type -> dc.v1.JobsPlaced
-	27, // 95: dc.v1.Jobs.OpenVolumes:output_type -> dc.v1.JobsVolumes
-	27, // 96: dc.v1.Jobs.Volumes:output_type -> dc.v1.JobsVolumes
-	4,  // 97: dc.v1.Jobs.RemoveVolume:output_type -> dc.v1.JobsText
-	30, // 98: dc.v1.Jobs.Images:output_type -> dc.v1.JobsImages
-	32, // 99: dc.v1.Jobs.Batches:output_type -> dc.v1.JobsBatches
-	4,  // 100: dc.v1.Jobs.Chown:output_type -> dc.v1.JobsText
-	9,  // 101: dc.v1.Jobs.Dependents:output_type -> dc.v1.JobsDependents
-	60, // 102: dc.v1.Attempts.Look:output_type -> dc.work.v1.Sight
-	61, // 103: dc.v1.Attempts.Exec:output_type -> dc.work.v1.ExecOutput
-	1,  // 104: dc.v1.Leases.Begin:output_type -> dc.v1.LeasesBeginReply
-	3,  // 105: dc.v1.Leases.Renew:output_type -> dc.v1.LeasesRenewReply
-	76, // [76:106] is the sub-list for method output_type
-	46, // [46:76] is the sub-list for method input_type
-	46, // [46:46] is the sub-list for extension type_name
-	46, // [46:46] is the sub-list for extension extendee
-	0,  // [0:46] is the sub-list for field type_name
+	41, // 0: dc.v1.LeasesBeginRequest.header:type_name -> dc.v1.Header
+	41, // 1: dc.v1.LeasesRenewRequest.header:type_name -> dc.v1.Header
+	42, // 2: dc.v1.LeasesRenewRequest.attempts:type_name -> dc.work.v1.Attempt
+	41, // 3: dc.v1.JobsSubmitRequest.header:type_name -> dc.v1.Header
+	41, // 4: dc.v1.JobsControlRequest.header:type_name -> dc.v1.Header
+	43, // 5: dc.v1.JobsControlRequest.control:type_name -> dc.work.v1.Control
+	41, // 6: dc.v1.JobsChownRequest.header:type_name -> dc.v1.Header
+	41, // 7: dc.v1.JobsDependentsRequest.header:type_name -> dc.v1.Header
+	41, // 8: dc.v1.JobsConfigureRequest.header:type_name -> dc.v1.Header
+	44, // 9: dc.v1.JobsConfigureRequest.change:type_name -> dc.work.v1.Settings
+	41, // 10: dc.v1.JobsQuery.header:type_name -> dc.v1.Header
+	45, // 11: dc.v1.JobsList.jobs:type_name -> dc.work.v1.Job
+	46, // 12: dc.v1.JobsVersions.versions:type_name -> dc.work.v1.Version
+	47, // 13: dc.v1.JobsTasks.tasks:type_name -> dc.work.v1.Task
+	35, // 14: dc.v1.JobsTasks.nodes:type_name -> dc.v1.JobsTasks.NodesEntry
+	48, // 15: dc.v1.JobsEvents.events:type_name -> dc.work.v1.Events
+	36, // 16: dc.v1.JobsEvents.nodes:type_name -> dc.v1.JobsEvents.NodesEntry
+	49, // 17: dc.v1.JobsEndpoints.endpoints:type_name -> dc.work.v1.Endpoint
+	50, // 18: dc.v1.JobsLoads.loads:type_name -> dc.work.v1.Load
+	41, // 19: dc.v1.JobsRegisterRequest.header:type_name -> dc.v1.Header
+	51, // 20: dc.v1.JobsRegisterRequest.node:type_name -> dc.work.v1.Node
+	41, // 21: dc.v1.JobsSyncRequest.header:type_name -> dc.v1.Header
+	52, // 22: dc.v1.JobsSyncRequest.heartbeat:type_name -> dc.work.v1.Heartbeat
+	41, // 23: dc.v1.JobsReportRequest.header:type_name -> dc.v1.Header
+	53, // 24: dc.v1.JobsReportRequest.outcomes:type_name -> dc.work.v1.Outcome
+	41, // 25: dc.v1.AttemptsLookRequest.header:type_name -> dc.v1.Header
+	54, // 26: dc.v1.AttemptsLookRequest.look:type_name -> dc.work.v1.Look
+	41, // 27: dc.v1.AttemptsExecRequest.header:type_name -> dc.v1.Header
+	55, // 28: dc.v1.AttemptsExecRequest.exec:type_name -> dc.work.v1.Exec
+	41, // 29: dc.v1.JobsPlacedRequest.header:type_name -> dc.v1.Header
+	56, // 30: dc.v1.JobsPlaced.placed:type_name -> dc.work.v1.Placed
+	41, // 31: dc.v1.JobsOpenVolumesRequest.header:type_name -> dc.v1.Header
+	57, // 32: dc.v1.JobsOpenVolumesRequest.user:type_name -> dc.work.v1.Owner
+	58, // 33: dc.v1.JobsVolumes.volumes:type_name -> dc.work.v1.Volume
+	59, // 34: dc.v1.JobsVolumes.local:type_name -> dc.work.v1.LocalVolume
+	41, // 35: dc.v1.JobsAttachDiskRequest.header:type_name -> dc.v1.Header
+	41, // 36: dc.v1.JobsRemoveVolumeRequest.header:type_name -> dc.v1.Header
+	41, // 37: dc.v1.JobsImagesRequest.header:type_name -> dc.v1.Header
+	37, // 38: dc.v1.JobsImages.uses:type_name -> dc.v1.JobsImages.Use
+	41, // 39: dc.v1.JobsBatchesRequest.header:type_name -> dc.v1.Header
+	38, // 40: dc.v1.JobsBatchesRequest.from:type_name -> dc.v1.JobsBatchesRequest.Position
+	39, // 41: dc.v1.JobsBatches.batches:type_name -> dc.v1.JobsBatches.Batch
+	40, // 42: dc.v1.JobsBatches.nodes:type_name -> dc.v1.JobsBatches.NodesEntry
+	38, // 43: dc.v1.JobsBatches.next:type_name -> dc.v1.JobsBatchesRequest.Position
+	45, // 44: dc.v1.JobsBatches.Batch.job:type_name -> dc.work.v1.Job
+	60, // 45: dc.v1.JobsBatches.Batch.summary:type_name -> dc.work.v1.Sbatch
+	47, // 46: dc.v1.JobsBatches.Batch.tasks:type_name -> dc.work.v1.Task
+	5,  // 47: dc.v1.Jobs.Submit:input_type -> dc.v1.JobsSubmitRequest
+	5,  // 48: dc.v1.Jobs.Check:input_type -> dc.v1.JobsSubmitRequest
+	5,  // 49: dc.v1.Jobs.Plan:input_type -> dc.v1.JobsSubmitRequest
+	6,  // 50: dc.v1.Jobs.Control:input_type -> dc.v1.JobsControlRequest
+	10, // 51: dc.v1.Jobs.Configure:input_type -> dc.v1.JobsConfigureRequest
+	11, // 52: dc.v1.Jobs.Get:input_type -> dc.v1.JobsQuery
+	11, // 53: dc.v1.Jobs.List:input_type -> dc.v1.JobsQuery
+	11, // 54: dc.v1.Jobs.Runs:input_type -> dc.v1.JobsQuery
+	11, // 55: dc.v1.Jobs.Versions:input_type -> dc.v1.JobsQuery
+	11, // 56: dc.v1.Jobs.Tasks:input_type -> dc.v1.JobsQuery
+	11, // 57: dc.v1.Jobs.Events:input_type -> dc.v1.JobsQuery
+	11, // 58: dc.v1.Jobs.Await:input_type -> dc.v1.JobsQuery
+	11, // 59: dc.v1.Jobs.Why:input_type -> dc.v1.JobsQuery
+	11, // 60: dc.v1.Jobs.Endpoints:input_type -> dc.v1.JobsQuery
+	11, // 61: dc.v1.Jobs.Loads:input_type -> dc.v1.JobsQuery
+	18, // 62: dc.v1.Jobs.Register:input_type -> dc.v1.JobsRegisterRequest
+	20, // 63: dc.v1.Jobs.Sync:input_type -> dc.v1.JobsSyncRequest
+	21, // 64: dc.v1.Jobs.Report:input_type -> dc.v1.JobsReportRequest
+	24, // 65: dc.v1.Jobs.Placed:input_type -> dc.v1.JobsPlacedRequest
+	26, // 66: dc.v1.Jobs.OpenVolumes:input_type -> dc.v1.JobsOpenVolumesRequest
+	11, // 67: dc.v1.Jobs.Volumes:input_type -> dc.v1.JobsQuery
+	30, // 68: dc.v1.Jobs.RemoveVolume:input_type -> dc.v1.JobsRemoveVolumeRequest
+	28, // 69: dc.v1.Jobs.AttachDisk:input_type -> dc.v1.JobsAttachDiskRequest
+	31, // 70: dc.v1.Jobs.Images:input_type -> dc.v1.JobsImagesRequest
+	33, // 71: dc.v1.Jobs.Batches:input_type -> dc.v1.JobsBatchesRequest
+	7,  // 72: dc.v1.Jobs.Chown:input_type -> dc.v1.JobsChownRequest
+	8,  // 73: dc.v1.Jobs.Dependents:input_type -> dc.v1.JobsDependentsRequest
+	22, // 74: dc.v1.Attempts.Look:input_type -> dc.v1.AttemptsLookRequest
+	23, // 75: dc.v1.Attempts.Exec:input_type -> dc.v1.AttemptsExecRequest
+	0,  // 76: dc.v1.Leases.Begin:input_type -> dc.v1.LeasesBeginRequest
+	2,  // 77: dc.v1.Leases.Renew:input_type -> dc.v1.LeasesRenewRequest
+	4,  // 78: dc.v1.Jobs.Submit:output_type -> dc.v1.JobsText
+	4,  // 79: dc.v1.Jobs.Check:output_type -> dc.v1.JobsText
+	4,  // 80: dc.v1.Jobs.Plan:output_type -> dc.v1.JobsText
+	4,  // 81: dc.v1.Jobs.Control:output_type -> dc.v1.JobsText
+	44, // 82: dc.v1.Jobs.Configure:output_type -> dc.work.v1.Settings
+	45, // 83: dc.v1.Jobs.Get:output_type -> dc.work.v1.Job
+	12, // 84: dc.v1.Jobs.List:output_type -> dc.v1.JobsList
+	12, // 85: dc.v1.Jobs.Runs:output_type -> dc.v1.JobsList
+	13, // 86: dc.v1.Jobs.Versions:output_type -> dc.v1.JobsVersions
+	14, // 87: dc.v1.Jobs.Tasks:output_type -> dc.v1.JobsTasks
+	15, // 88: dc.v1.Jobs.Events:output_type -> dc.v1.JobsEvents
+	45, // 89: dc.v1.Jobs.Await:output_type -> dc.work.v1.Job
+	4,  // 90: dc.v1.Jobs.Why:output_type -> dc.v1.JobsText
+	16, // 91: dc.v1.Jobs.Endpoints:output_type -> dc.v1.JobsEndpoints
+	17, // 92: dc.v1.Jobs.Loads:output_type -> dc.v1.JobsLoads
+	19, // 93: dc.v1.Jobs.Register:output_type -> dc.v1.JobsRegisterReply
+	61, // 94: dc.v1.Jobs.Sync:output_type -> dc.work.v1.Orders
+	4,  // 95: dc.v1.Jobs.Report:output_type -> dc.v1.JobsText
+	25, // 96: dc.v1.Jobs.Placed:output_type -> dc.v1.JobsPlaced
+	27, // 97: dc.v1.Jobs.OpenVolumes:output_type -> dc.v1.JobsVolumes
+	27, // 98: dc.v1.Jobs.Volumes:output_type -> dc.v1.JobsVolumes
+	4,  // 99: dc.v1.Jobs.RemoveVolume:output_type -> dc.v1.JobsText
+	29, // 100: dc.v1.Jobs.AttachDisk:output_type -> dc.v1.JobsDiskToken
+	32, // 101: dc.v1.Jobs.Images:output_type -> dc.v1.JobsImages
+	34, // 102: dc.v1.Jobs.Batches:output_type -> dc.v1.JobsBatches
+	4,  // 103: dc.v1.Jobs.Chown:output_type -> dc.v1.JobsText
+	9,  // 104: dc.v1.Jobs.Dependents:output_type -> dc.v1.JobsDependents
+	62, // 105: dc.v1.Attempts.Look:output_type -> dc.work.v1.Sight
+	63, // 106: dc.v1.Attempts.Exec:output_type -> dc.work.v1.ExecOutput
+	1,  // 107: dc.v1.Leases.Begin:output_type -> dc.v1.LeasesBeginReply
+	3,  // 108: dc.v1.Leases.Renew:output_type -> dc.v1.LeasesRenewReply
+	78, // [78:109] is the sub-list for method output_type
+	47, // [47:78] is the sub-list for method input_type
+	47, // [47:47] is the sub-list for extension type_name
+	47, // [47:47] is the sub-list for extension extendee
+	0,  // [0:47] is the sub-list for field type_name
 }
 
 func init() { file_job_service_proto_init() }
@@ -2398,14 +2532,14 @@ func file_job_service_proto_init() {
 		return
 	}
 	file_header_proto_init()
-	file_job_service_proto_msgTypes[31].OneofWrappers = []any{}
+	file_job_service_proto_msgTypes[33].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_job_service_proto_rawDesc), len(file_job_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   39,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -44,6 +44,7 @@ const (
 	Jobs_OpenVolumes_FullMethodName  = "/dc.v1.Jobs/OpenVolumes"
 	Jobs_Volumes_FullMethodName      = "/dc.v1.Jobs/Volumes"
 	Jobs_RemoveVolume_FullMethodName = "/dc.v1.Jobs/RemoveVolume"
+	Jobs_AttachDisk_FullMethodName   = "/dc.v1.Jobs/AttachDisk"
 	Jobs_Images_FullMethodName       = "/dc.v1.Jobs/Images"
 	Jobs_Batches_FullMethodName      = "/dc.v1.Jobs/Batches"
 	Jobs_Chown_FullMethodName        = "/dc.v1.Jobs/Chown"
@@ -81,6 +82,8 @@ type JobsClient interface {
 	OpenVolumes(ctx context.Context, in *JobsOpenVolumesRequest, opts ...grpc.CallOption) (*JobsVolumes, error)
 	Volumes(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*JobsVolumes, error)
 	RemoveVolume(ctx context.Context, in *JobsRemoveVolumeRequest, opts ...grpc.CallOption) (*JobsText, error)
+	// AttachDisk makes the node of a disk's holder the only writer of its image.
+	AttachDisk(ctx context.Context, in *JobsAttachDiskRequest, opts ...grpc.CallOption) (*JobsDiskToken, error)
 	// Images is about the caller's store of pulled images.
 	Images(ctx context.Context, in *JobsImagesRequest, opts ...grpc.CallOption) (*JobsImages, error)
 	// Batches gives a page of batch jobs, with their tasks.
@@ -319,6 +322,16 @@ func (c *jobsClient) RemoveVolume(ctx context.Context, in *JobsRemoveVolumeReque
 	return out, nil
 }
 
+func (c *jobsClient) AttachDisk(ctx context.Context, in *JobsAttachDiskRequest, opts ...grpc.CallOption) (*JobsDiskToken, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(JobsDiskToken)
+	err := c.cc.Invoke(ctx, Jobs_AttachDisk_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *jobsClient) Images(ctx context.Context, in *JobsImagesRequest, opts ...grpc.CallOption) (*JobsImages, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(JobsImages)
@@ -390,6 +403,8 @@ type JobsServer interface {
 	OpenVolumes(context.Context, *JobsOpenVolumesRequest) (*JobsVolumes, error)
 	Volumes(context.Context, *JobsQuery) (*JobsVolumes, error)
 	RemoveVolume(context.Context, *JobsRemoveVolumeRequest) (*JobsText, error)
+	// AttachDisk makes the node of a disk's holder the only writer of its image.
+	AttachDisk(context.Context, *JobsAttachDiskRequest) (*JobsDiskToken, error)
 	// Images is about the caller's store of pulled images.
 	Images(context.Context, *JobsImagesRequest) (*JobsImages, error)
 	// Batches gives a page of batch jobs, with their tasks.
@@ -473,6 +488,9 @@ func (UnimplementedJobsServer) Volumes(context.Context, *JobsQuery) (*JobsVolume
 }
 func (UnimplementedJobsServer) RemoveVolume(context.Context, *JobsRemoveVolumeRequest) (*JobsText, error) {
 	return nil, status.Error(codes.Unimplemented, "method RemoveVolume not implemented")
+}
+func (UnimplementedJobsServer) AttachDisk(context.Context, *JobsAttachDiskRequest) (*JobsDiskToken, error) {
+	return nil, status.Error(codes.Unimplemented, "method AttachDisk not implemented")
 }
 func (UnimplementedJobsServer) Images(context.Context, *JobsImagesRequest) (*JobsImages, error) {
 	return nil, status.Error(codes.Unimplemented, "method Images not implemented")
@@ -903,6 +921,24 @@ func _Jobs_RemoveVolume_Handler(srv interface{}, ctx context.Context, dec func(i
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Jobs_AttachDisk_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsAttachDiskRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(JobsServer).AttachDisk(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Jobs_AttachDisk_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(JobsServer).AttachDisk(ctx, req.(*JobsAttachDiskRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Jobs_Images_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(JobsImagesRequest)
 	if err := dec(in); err != nil {
@@ -1069,6 +1105,10 @@ var Jobs_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RemoveVolume",
 			Handler:    _Jobs_RemoveVolume_Handler,
+		},
+		{
+			MethodName: "AttachDisk",
+			Handler:    _Jobs_AttachDisk_Handler,
 		},
 		{
 			MethodName: "Images",

@@ -36,6 +36,7 @@ func (s *Service) Guard() guard.Table {
 		dcpb.Jobs_Placed_FullMethodName:    node,
 
 		dcpb.Jobs_OpenVolumes_FullMethodName:  node,
+		dcpb.Jobs_AttachDisk_FullMethodName:   node,
 		dcpb.Jobs_Volumes_FullMethodName:      user,
 		dcpb.Jobs_RemoveVolume_FullMethodName: user,
 		dcpb.Jobs_Images_FullMethodName:       user,

@@ -384,11 +384,14 @@ func (x *JobsSubmit) GetChownVersion() uint32 {
 	return 0
 }
 
-// JobsVolumes changes the records of exclusive volumes.
+// JobsVolumes changes the records of exclusive volumes and disks.
 type JobsVolumes struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Fenced        []*work.Volume         `protobuf:"bytes,1,rep,name=fenced,proto3" json:"fenced,omitempty"` // by ino and fence: every data group refuses their holders, so they are removed
-	Take          []*work.Volume         `protobuf:"bytes,2,rep,name=take,proto3" json:"take,omitempty"`     // refused if one overlaps a record that stays
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Fenced []*work.Volume         `protobuf:"bytes,1,rep,name=fenced,proto3" json:"fenced,omitempty"` // by ino and fence: every data group refuses their holders, so they are removed
+	Take   []*work.Volume         `protobuf:"bytes,2,rep,name=take,proto3" json:"take,omitempty"`     // refused if one overlaps a record that stays
+	// These are set behind the gate of 0.14.
+	TakeDisks     []*work.Volume `protobuf:"bytes,3,rep,name=take_disks,json=takeDisks,proto3" json:"take_disks,omitempty"`       // each with one holder; refused if another holder is in its way
+	ForgetDisks   []*work.Volume `protobuf:"bytes,4,rep,name=forget_disks,json=forgetDisks,proto3" json:"forget_disks,omitempty"` // by ino and image; refused if one is held
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -433,6 +436,20 @@ func (x *JobsVolumes) GetFenced() []*work.Volume {
 func (x *JobsVolumes) GetTake() []*work.Volume {
 	if x != nil {
 		return x.Take
+	}
+	return nil
+}
+
+func (x *JobsVolumes) GetTakeDisks() []*work.Volume {
+	if x != nil {
+		return x.TakeDisks
+	}
+	return nil
+}
+
+func (x *JobsVolumes) GetForgetDisks() []*work.Volume {
+	if x != nil {
+		return x.ForgetDisks
 	}
 	return nil
 }
@@ -765,10 +782,13 @@ const file_jobs_proto_rawDesc = "" +
 	"\vshared_name\x18\x05 \x01(\bR\n" +
 	"sharedName\x12\x1b\n" +
 	"\tchown_job\x18\x06 \x01(\x04R\bchownJob\x12#\n" +
-	"\rchown_version\x18\a \x01(\rR\fchownVersion\"a\n" +
+	"\rchown_version\x18\a \x01(\rR\fchownVersion\"\xcb\x01\n" +
 	"\vJobsVolumes\x12*\n" +
 	"\x06fenced\x18\x01 \x03(\v2\x12.dc.work.v1.VolumeR\x06fenced\x12&\n" +
-	"\x04take\x18\x02 \x03(\v2\x12.dc.work.v1.VolumeR\x04take\"=\n" +
+	"\x04take\x18\x02 \x03(\v2\x12.dc.work.v1.VolumeR\x04take\x121\n" +
+	"\n" +
+	"take_disks\x18\x03 \x03(\v2\x12.dc.work.v1.VolumeR\ttakeDisks\x125\n" +
+	"\fforget_disks\x18\x04 \x03(\v2\x12.dc.work.v1.VolumeR\vforgetDisks\"=\n" +
 	"\n" +
 	"JobsReport\x12/\n" +
 	"\boutcomes\x18\x01 \x03(\v2\x13.dc.work.v1.OutcomeR\boutcomes\"4\n" +
@@ -842,13 +862,15 @@ var file_jobs_proto_depIdxs = []int32{
 	15, // 12: dc.command.v1.JobsSubmit.owner:type_name -> dc.work.v1.Owner
 	16, // 13: dc.command.v1.JobsVolumes.fenced:type_name -> dc.work.v1.Volume
 	16, // 14: dc.command.v1.JobsVolumes.take:type_name -> dc.work.v1.Volume
-	17, // 15: dc.command.v1.JobsReport.outcomes:type_name -> dc.work.v1.Outcome
-	10, // 16: dc.command.v1.JobsExpire.nodes:type_name -> dc.work.v1.Node
-	17, // [17:17] is the sub-list for method output_type
-	17, // [17:17] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	16, // 15: dc.command.v1.JobsVolumes.take_disks:type_name -> dc.work.v1.Volume
+	16, // 16: dc.command.v1.JobsVolumes.forget_disks:type_name -> dc.work.v1.Volume
+	17, // 17: dc.command.v1.JobsReport.outcomes:type_name -> dc.work.v1.Outcome
+	10, // 18: dc.command.v1.JobsExpire.nodes:type_name -> dc.work.v1.Node
+	19, // [19:19] is the sub-list for method output_type
+	19, // [19:19] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_jobs_proto_init() }

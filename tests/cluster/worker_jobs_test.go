@@ -23,7 +23,7 @@ func init() {
 	everyMethod(rows, asUser, "dc.v1.Jobs", "Submit", "Check", "Plan", "Control", "Configure", "Get", "List", "Runs",
 		"Versions", "Tasks", "Events", "Await", "Why", "Endpoints", "Loads", "Volumes", "RemoveVolume", "Images",
 		"Batches")
-	everyMethod(rows, asNode, "dc.v1.Jobs", "Register", "Sync", "Report", "Placed", "OpenVolumes")
+	everyMethod(rows, asNode, "dc.v1.Jobs", "Register", "Sync", "Report", "Placed", "OpenVolumes", "AttachDisk")
 	everyMethod(rows, asUser, "dc.v1.Attempts", "Look", "Exec")
 	everyMethod(rows, asUser, "dc.session.v1.Sessions", "Run")
 	everyMethod(rows, closed, "dc.v1.Leases", "Begin", "Renew")

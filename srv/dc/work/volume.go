@@ -7,6 +7,7 @@ type Source struct {
 	Path                string // below /dc/data
 	ReadOnly, Exclusive bool
 	UID, GID            uint32 // of the task, and of the directory that is created if Path is missing
+	Disk                bool   // Path is the directory of a disk's image
 	Groups              []uint32
 }
 

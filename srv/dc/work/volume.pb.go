@@ -23,20 +23,26 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// A Volume is a directory or a file of /dc/data that was given to an attempt. Exclusive ones are stored.
+// A Volume is a directory or a file of /dc/data that was given to an attempt. Exclusive ones and disks are stored.
 type Volume struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Ino           uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
-	Above         []uint64               `protobuf:"varint,2,rep,packed,name=above,proto3" json:"above,omitempty"` // the directories between the root and it
-	Path          []byte                 `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`           // without symbolic links, as it was when the attempt started
-	Dir           bool                   `protobuf:"varint,4,opt,name=dir,proto3" json:"dir,omitempty"`
-	Job           uint64                 `protobuf:"varint,5,opt,name=job,proto3" json:"job,omitempty"`
-	Task          uint32                 `protobuf:"varint,6,opt,name=task,proto3" json:"task,omitempty"`
-	Fence         uint64                 `protobuf:"varint,7,opt,name=fence,proto3" json:"fence,omitempty"`
-	JobName       string                 `protobuf:"bytes,8,opt,name=job_name,json=jobName,proto3" json:"job_name,omitempty"`
-	Uid           uint32                 `protobuf:"varint,9,opt,name=uid,proto3" json:"uid,omitempty"` // of the job's owner
-	Node          string                 `protobuf:"bytes,10,opt,name=node,proto3" json:"node,omitempty"`
-	Held          bool                   `protobuf:"varint,11,opt,name=held,proto3" json:"held,omitempty"` // the attempt is still on its node; only in replies
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Ino     uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
+	Above   []uint64               `protobuf:"varint,2,rep,packed,name=above,proto3" json:"above,omitempty"` // the directories between the root and it
+	Path    []byte                 `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`           // without symbolic links, as it was when the attempt started
+	Dir     bool                   `protobuf:"varint,4,opt,name=dir,proto3" json:"dir,omitempty"`
+	Job     uint64                 `protobuf:"varint,5,opt,name=job,proto3" json:"job,omitempty"`
+	Task    uint32                 `protobuf:"varint,6,opt,name=task,proto3" json:"task,omitempty"`
+	Fence   uint64                 `protobuf:"varint,7,opt,name=fence,proto3" json:"fence,omitempty"`
+	JobName string                 `protobuf:"bytes,8,opt,name=job_name,json=jobName,proto3" json:"job_name,omitempty"`
+	Uid     uint32                 `protobuf:"varint,9,opt,name=uid,proto3" json:"uid,omitempty"` // of the job's owner
+	Node    string                 `protobuf:"bytes,10,opt,name=node,proto3" json:"node,omitempty"`
+	Held    bool                   `protobuf:"varint,11,opt,name=held,proto3" json:"held,omitempty"` // the attempt is still on its node; only in replies
+	// These are set for a disk, behind the gate of 0.14. Its record describes attempts only in holders.
+	Image         uint64        `protobuf:"varint,12,opt,name=image,proto3" json:"image,omitempty"`                          // the inode of its image, in the directory ino
+	DiskBytes     int64         `protobuf:"varint,13,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"` // the size of the image; only in replies
+	UsedBytes     int64         `protobuf:"varint,14,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"` // what is allocated of it; likewise
+	Untrusted     bool          `protobuf:"varint,15,opt,name=untrusted,proto3" json:"untrusted,omitempty"`                  // a worker has held it; likewise
+	Holders       []*DiskHolder `protobuf:"bytes,16,rep,name=holders,proto3" json:"holders,omitempty"`                       // the oldest first; those that have not left are on one node
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -148,12 +154,140 @@ func (x *Volume) GetHeld() bool {
 	return false
 }
 
+func (x *Volume) GetImage() uint64 {
+	if x != nil {
+		return x.Image
+	}
+	return 0
+}
+
+func (x *Volume) GetDiskBytes() int64 {
+	if x != nil {
+		return x.DiskBytes
+	}
+	return 0
+}
+
+func (x *Volume) GetUsedBytes() int64 {
+	if x != nil {
+		return x.UsedBytes
+	}
+	return 0
+}
+
+func (x *Volume) GetUntrusted() bool {
+	if x != nil {
+		return x.Untrusted
+	}
+	return false
+}
+
+func (x *Volume) GetHolders() []*DiskHolder {
+	if x != nil {
+		return x.Holders
+	}
+	return nil
+}
+
+// A DiskHolder is an attempt that was given a disk.
+type DiskHolder struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Job           uint64                 `protobuf:"varint,1,opt,name=job,proto3" json:"job,omitempty"`
+	Task          uint32                 `protobuf:"varint,2,opt,name=task,proto3" json:"task,omitempty"`
+	Fence         uint64                 `protobuf:"varint,3,opt,name=fence,proto3" json:"fence,omitempty"`
+	JobName       string                 `protobuf:"bytes,4,opt,name=job_name,json=jobName,proto3" json:"job_name,omitempty"`
+	Uid           uint32                 `protobuf:"varint,5,opt,name=uid,proto3" json:"uid,omitempty"`       // of the job's owner
+	Volume        uint32                 `protobuf:"varint,6,opt,name=volume,proto3" json:"volume,omitempty"` // the position among the volumes of its spec
+	Exclusive     bool                   `protobuf:"varint,7,opt,name=exclusive,proto3" json:"exclusive,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DiskHolder) Reset() {
+	*x = DiskHolder{}
+	mi := &file_volume_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DiskHolder) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DiskHolder) ProtoMessage() {}
+
+func (x *DiskHolder) ProtoReflect() protoreflect.Message {
+	mi := &file_volume_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DiskHolder.ProtoReflect.Descriptor instead.
+func (*DiskHolder) Descriptor() ([]byte, []int) {
+	return file_volume_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *DiskHolder) GetJob() uint64 {
+	if x != nil {
+		return x.Job
+	}
+	return 0
+}
+
+func (x *DiskHolder) GetTask() uint32 {
+	if x != nil {
+		return x.Task
+	}
+	return 0
+}
+
+func (x *DiskHolder) GetFence() uint64 {
+	if x != nil {
+		return x.Fence
+	}
+	return 0
+}
+
+func (x *DiskHolder) GetJobName() string {
+	if x != nil {
+		return x.JobName
+	}
+	return ""
+}
+
+func (x *DiskHolder) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+func (x *DiskHolder) GetVolume() uint32 {
+	if x != nil {
+		return x.Volume
+	}
+	return 0
+}
+
+func (x *DiskHolder) GetExclusive() bool {
+	if x != nil {
+		return x.Exclusive
+	}
+	return false
+}
+
 var File_volume_proto protoreflect.FileDescriptor
 
 const file_volume_proto_rawDesc = "" +
 	"\n" +
 	"\fvolume.proto\x12\n" +
-	"dc.work.v1\"\xe7\x01\n" +
+	"dc.work.v1\"\x8b\x03\n" +
 	"\x06Volume\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x14\n" +
 	"\x05above\x18\x02 \x03(\x04R\x05above\x12\x12\n" +
@@ -166,7 +300,23 @@ const file_volume_proto_rawDesc = "" +
 	"\x03uid\x18\t \x01(\rR\x03uid\x12\x12\n" +
 	"\x04node\x18\n" +
 	" \x01(\tR\x04node\x12\x12\n" +
-	"\x04held\x18\v \x01(\bR\x04heldB\x17Z\x15missingos/srv/dc/workb\x06proto3"
+	"\x04held\x18\v \x01(\bR\x04held\x12\x14\n" +
+	"\x05image\x18\f \x01(\x04R\x05image\x12\x1d\n" +
+	"\n" +
+	"disk_bytes\x18\r \x01(\x03R\tdiskBytes\x12\x1d\n" +
+	"\n" +
+	"used_bytes\x18\x0e \x01(\x03R\tusedBytes\x12\x1c\n" +
+	"\tuntrusted\x18\x0f \x01(\bR\tuntrusted\x120\n" +
+	"\aholders\x18\x10 \x03(\v2\x16.dc.work.v1.DiskHolderR\aholders\"\xab\x01\n" +
+	"\n" +
+	"DiskHolder\x12\x10\n" +
+	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
+	"\x04task\x18\x02 \x01(\rR\x04task\x12\x14\n" +
+	"\x05fence\x18\x03 \x01(\x04R\x05fence\x12\x19\n" +
+	"\bjob_name\x18\x04 \x01(\tR\ajobName\x12\x10\n" +
+	"\x03uid\x18\x05 \x01(\rR\x03uid\x12\x16\n" +
+	"\x06volume\x18\x06 \x01(\rR\x06volume\x12\x1c\n" +
+	"\texclusive\x18\a \x01(\bR\texclusiveB\x17Z\x15missingos/srv/dc/workb\x06proto3"
 
 var (
 	file_volume_proto_rawDescOnce sync.Once
@@ -180,16 +330,18 @@ func file_volume_proto_rawDescGZIP() []byte {
 	return file_volume_proto_rawDescData
 }
 
-var file_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
+var file_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
 var file_volume_proto_goTypes = []any{
-	(*Volume)(nil), // 0: dc.work.v1.Volume
+	(*Volume)(nil),     // 0: dc.work.v1.Volume
+	(*DiskHolder)(nil), // 1: dc.work.v1.DiskHolder
 }
 var file_volume_proto_depIdxs = []int32{
-	0, // [0:0] is the sub-list for method output_type
-	0, // [0:0] is the sub-list for method input_type
-	0, // [0:0] is the sub-list for extension type_name
-	0, // [0:0] is the sub-list for extension extendee
-	0, // [0:0] is the sub-list for field type_name
+	1, // 0: dc.work.v1.Volume.holders:type_name -> dc.work.v1.DiskHolder
+	1, // [1:1] is the sub-list for method output_type
+	1, // [1:1] is the sub-list for method input_type
+	1, // [1:1] is the sub-list for extension type_name
+	1, // [1:1] is the sub-list for extension extendee
+	0, // [0:1] is the sub-list for field type_name
 }
 
 func init() { file_volume_proto_init() }
@@ -203,7 +355,7 @@ func file_volume_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_volume_proto_rawDesc), len(file_volume_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   1,
+			NumMessages:   2,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -15,6 +15,7 @@ type Change struct {
 	Jobs     []*Job
 	Tasks    []*Tasks
 	Locals   []*LocalVolume
+	Disks    []*Volume // that have new holders
 	Settings *Settings
 	Litter   bool // there are jobs to be purged
 }

@@ -1,0 +1,70 @@
+package jobspec
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"missingos/srv/dc/work"
+)
+
+// Limits of the size of a disk.
+const (
+	MinDiskMiB = 16
+	MaxDiskMiB = 16 << 20
+)
+
+// DisksLabel is the label by which a node says whether it can mount disks.
+const DisksLabel = "disks"
+
+// HasDisk tells whether a volume is a disk.
+func (s *Spec) HasDisk() bool {
+	return slices.ContainsFunc(s.Volumes, func(v Volume) bool { return v.DiskMiB > 0 })
+}
+
+// PerNode tells whether the source depends on the task's node.
+func (v Volume) PerNode() bool { return v.mentions("DC_NODE") }
+
+func (v Volume) mentions(variable string) bool {
+	return strings.Contains(v.Source, "$"+variable) || strings.Contains(v.Source, "${"+variable+"}")
+}
+
+func (v *Volume) disk() value {
+	parse := func(text string) (int64, error) {
+		mib, err := ParseAmount(work.Disk, text)
+		if err != nil || mib < MinDiskMiB || mib > MaxDiskMiB {
+			return 0, fmt.Errorf("%.40q is not a size from 16M (MinDiskMiB) to 16T (MaxDiskMiB), such as 10G", text)
+		}
+		return mib, nil
+	}
+	return scalar(amountForm, &v.DiskMiB, parse, func(mib int64) string {
+		if mib == 0 {
+			return ""
+		}
+		return work.Disk.Format(mib)
+	})
+}
+
+func (p *parser) checkDisks() error {
+	s := p.spec
+	for _, v := range s.Volumes {
+		var why string
+		switch {
+		case v.DiskMiB == 0:
+		case v.Local != "":
+			why = "a disk is kept in a source; leave out local or disk"
+		case s.MapReduce.Enabled:
+			why = "mapreduce cannot have disks"
+		case s.KeepDisconnected:
+			why = "a disk ends with its node's lease; leave out disconnected: keep"
+		case s.Kind.PerNode() && !v.PerNode() && !v.mentions("DC_INDEX"):
+			why = "a disk is on one node, and this type has a task on each; put $DC_NODE into the source"
+		case s.Update.Surge > 0 && v.mentions("DC_INDEX"):
+			why = "an extra task has an index of its own, and would get an empty disk; leave out update.surge"
+		}
+		if why != "" {
+			return refuse(p.seen["volumes"], "volumes: %.80s: %s", v.Target, why)
+		}
+	}
+	return nil
+}
