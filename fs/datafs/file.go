@@ -152,6 +152,10 @@ func (f *FS) openAs(ctx context.Context, in *fuse.InHeader, ino file.Ino, want u
 	}
 	by.opened(ino)
 	c, err := f.cfg.Service.Open(ctx, ino, want)
+	if err == nil && c.Attr.Disk.Image && want&fuse.W_OK != 0 {
+		f.cfg.Service.Closed(ino)
+		err = file.RefuseDiskWrite("open", ino)
+	}
 	return by, c, err
 }
 

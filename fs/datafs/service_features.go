@@ -12,6 +12,7 @@ type features struct {
 	claims       Claims
 	cloner       TreeCloner
 	configurer   Configurer
+	disks        diskMarker
 	failures     failureLister
 	flusher      flusher
 	holders      holderChecker
@@ -41,6 +42,7 @@ func featuresOf(s Service) (f features) {
 	f.claims, _ = s.(Claims)
 	f.cloner, _ = s.(TreeCloner)
 	f.configurer, _ = s.(Configurer)
+	f.disks, _ = s.(diskMarker)
 	f.failures, _ = s.(failureLister)
 	f.flusher, _ = s.(flusher)
 	f.holders, _ = s.(holderChecker)

@@ -139,6 +139,9 @@ func (d *Data) ask(ctx context.Context, ino file.Ino, call dataCall) (cache *hol
 // change runs a mutation about inos on the leader of the first one's group and gives what it answers with. The caller ends own, whatever the error.
 // Of inodes in other groups this node hears as any other does.
 func (d *Data) change(ctx context.Context, inos []file.Ino, call dataChange) (own *holder.Change, out *dcpb.DataAttrReply, err error) {
+	if file.DiskToken(dc.FenceOf(ctx), inos[0]) != 0 { // it is no lock's token, and a commit carries it itself
+		ctx = dc.WithFence(ctx, dc.Fence{})
+	}
 	err = d.follow(ctx, inos[0], func(ctx context.Context, g *dataGroup) error {
 		if own != nil {
 			own.End(nil, dc.WrongEpoch, nil)
@@ -337,7 +340,7 @@ func (d *Data) Make(ctx context.Context, m file.Make) (a file.Attr, existed bool
 	q := &dcpb.DataMakeRequest{
 		Parent: uint64(m.Dir), Name: []byte(m.Name), Mode: m.Mode, Rdev: m.Rdev, Target: m.Target, Exclusive: m.Exclusive, Now: d.now(),
 		FullMode: m.FullMode, Nameless: m.Nameless, Linkable: m.Linkable, Claim: uint32(m.Claim),
-		ImageUid: m.Image.UID, ImageGid: m.Image.GID,
+		ImageUid: m.Image.UID, ImageGid: m.Image.GID, Disk: m.Disk,
 	}
 	if f := m.Fill; f != nil {
 		q.Fill = &dcpb.DataFill{Data: f.Data, Mtime: f.Mtime, XattrName: f.XattrName, XattrValue: f.XattrValue}

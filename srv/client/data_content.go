@@ -194,7 +194,7 @@ func commitRequest(c file.Commit) *dcpb.DataCommitRequest {
 	q := &dcpb.DataCommitRequest{
 		Ino: uint64(c.Ino), HasInline: c.Inline != nil, InlineOff: c.InlineOff, Inline: c.Inline, Fold: c.Fold, FoldLen: c.FoldLen,
 		Size: c.Size, Mtime: c.Mtime, IfVersion: c.IfUnchanged.Version, IfCtime: c.IfUnchanged.Ctime,
-		KeepSize: c.KeepSize,
+		KeepSize: c.KeepSize, DiskMade: c.DiskMade,
 	}
 	for _, l := range c.Blocks {
 		if len(l.Inline) == 0 {
@@ -213,6 +213,7 @@ func commitRequest(c file.Commit) *dcpb.DataCommitRequest {
 }
 
 func (d *Data) commit(ctx context.Context, c file.Commit, q *dcpb.DataCommitRequest) (*dcpb.DataAttrReply, error) {
+	q.DiskToken = file.DiskToken(dc.FenceOf(ctx), c.Ino)
 	own, out, err := d.change(ctx, []file.Ino{c.Ino}, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
 		for _, l := range c.Blocks {
 			if err := l.Timely(h.IssuedMs); err != nil {

@@ -70,6 +70,10 @@ func orderedWithWrites(c *command.DataCommand) (ino file.Ino, content bool) {
 		return file.Ino(op.Clone.To), true
 	case *command.DataCommand_SetAttr:
 		return file.Ino(op.SetAttr.Ino), op.SetAttr.Size != nil
+	case *command.DataCommand_Disk: // an attachment does not wait for the last holder, which may be dead
+		if op.Disk.Step != command.DataDiskChange_STEP_ATTACH {
+			return file.Ino(op.Disk.Ino), false
+		}
 	case *command.DataCommand_SetXattr: // a write removes capabilities
 		return file.Ino(op.SetXattr.Ino), false
 	}

@@ -160,6 +160,11 @@ func (s *Service) Commit(ctx context.Context, q *dcpb.DataCommitRequest) (*dcpb.
 			return nil, err
 		}
 	}
+	if c.Disk = diskWriter(q); c.Disk != nil {
+		if err := s.cfg.Formats.Check(dc.Format014); err != nil {
+			return nil, err
+		}
+	}
 	for _, b := range q.Blocks {
 		c.Blocks = append(c.Blocks, &command.DataLocation{Block: b.Block, Size: b.Size, Nodes: b.Nodes})
 	}

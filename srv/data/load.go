@@ -63,6 +63,7 @@ func subject(c *command.DataCommand, share data.Share) file.Ino {
 	return file.Ino(cmp.Or(
 		c.GetMake().GetParent(), c.GetLink().GetParent(), c.GetUnlink().GetParent(), c.GetRename().GetParent(), c.GetSetAttr().GetIno(),
 		c.GetCommit().GetIno(), c.GetAppend().GetIno(), c.GetClone().GetTo(), c.GetSetXattr().GetIno(), c.GetRemoveXattr().GetIno(),
+		c.GetDisk().GetIno(),
 	))
 }
 

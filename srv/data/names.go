@@ -124,6 +124,11 @@ func (s *Service) Make(ctx context.Context, q *dcpb.DataMakeRequest) (*dcpb.Data
 			return nil, err
 		}
 	}
+	if q.Disk {
+		if err := s.checkDiskMaker(q.Header); err != nil {
+			return nil, err
+		}
+	}
 	var fill *command.DataFill
 	if f := q.Fill; f != nil {
 		fill = &command.DataFill{Data: f.Data, Mtime: f.Mtime, XattrName: f.XattrName, XattrValue: f.XattrValue}
@@ -139,7 +144,7 @@ func (s *Service) Make(ctx context.Context, q *dcpb.DataMakeRequest) (*dcpb.Data
 	out, err := s.change(ctx, "create", q.Header, q.Now, &command.DataCommand{Op: &command.DataCommand_Make{Make: &command.DataMake{
 		Parent: q.Parent, Name: q.Name, Mode: q.Mode, Rdev: q.Rdev, Target: q.Target, Exclusive: q.Exclusive,
 		FullMode: q.FullMode, Nameless: q.Nameless, Linkable: q.Linkable, Fill: fill,
-		ImageUid: q.ImageUid, ImageGid: q.ImageGid,
+		ImageUid: q.ImageUid, ImageGid: q.ImageGid, Disk: q.Disk,
 		Whiteout: q.Mode&file.TypeMask == file.CharDev && q.Rdev == 0 && s.cfg.Formats.Check(dc.Format012) == nil,
 	}}})
 	if err == nil && q.Session != 0 {

@@ -304,6 +304,10 @@ func frees(c *command.DataCommand) bool {
 		return true
 	case *command.DataCommand_Rename: // or the trash would be emptied to make room for a restore
 		return c.Discard.GetRestoring()
+	case *command.DataCommand_Disk: // a disk must be mounted before anything in it can be deleted
+		return true
+	case *command.DataCommand_Commit:
+		return trimsDisk(op.Commit)
 	case *command.DataCommand_Arrive:
 		return op.Arrive.Step != command.DataArrive_STEP_ROWS
 	case *command.DataCommand_SnapshotList, *command.DataCommand_Pin, *command.DataCommand_DropVersions:
@@ -348,7 +352,7 @@ func attr(in *command.DataInode) *dcpb.DataAttr {
 	return &dcpb.DataAttr{
 		Ino: in.Ino, Mode: in.Mode, Nlink: in.Nlink, Uid: in.Uid, Gid: in.Gid, Rdev: in.Rdev, Size: in.Size, Allocated: in.Allocated,
 		Atime: in.Atime, Mtime: in.Mtime, Ctime: in.Ctime, Btime: in.Btime, Parent: in.Parent, Version: in.Version,
-		Reductions: in.Reductions,
+		Reductions: in.Reductions, Disk: in.Disk,
 
 		Trash: in.Trash, IsTrash: data.IsTrash(in), Quotas: data.QuotasOf(in),
 		Layout:   uint32(data.LayoutOf(in)),

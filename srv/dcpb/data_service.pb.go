@@ -12,6 +12,7 @@ package dcpb
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	command "missingos/storage/command"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -111,6 +112,7 @@ type DataAttr struct {
 	Settings      *DataSettings          `protobuf:"bytes,17,opt,name=settings,proto3" json:"settings,omitempty"`                  // a directory's own
 	ImageUid      uint32                 `protobuf:"varint,80,opt,name=image_uid,json=imageUid,proto3" json:"image_uid,omitempty"` // file.ImageOwner
 	ImageGid      uint32                 `protobuf:"varint,81,opt,name=image_gid,json=imageGid,proto3" json:"image_gid,omitempty"`
+	Disk          *command.DataDisk      `protobuf:"bytes,82,opt,name=disk,proto3" json:"disk,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -311,6 +313,13 @@ func (x *DataAttr) GetImageGid() uint32 {
 		return x.ImageGid
 	}
 	return 0
+}
+
+func (x *DataAttr) GetDisk() *command.DataDisk {
+	if x != nil {
+		return x.Disk
+	}
+	return nil
 }
 
 type DataAttrReply struct {
@@ -3841,6 +3850,7 @@ type DataMakeRequest struct {
 	Fill          *DataFill `protobuf:"bytes,15,opt,name=fill,proto3" json:"fill,omitempty"`                          // format 0.13
 	ImageUid      uint32    `protobuf:"varint,16,opt,name=image_uid,json=imageUid,proto3" json:"image_uid,omitempty"` // format 0.13: file.ImageOwner
 	ImageGid      uint32    `protobuf:"varint,17,opt,name=image_gid,json=imageGid,proto3" json:"image_gid,omitempty"`
+	Disk          bool      `protobuf:"varint,30,opt,name=disk,proto3" json:"disk,omitempty"` // format 0.14: file.Make.Disk
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3992,6 +4002,13 @@ func (x *DataMakeRequest) GetImageGid() uint32 {
 		return x.ImageGid
 	}
 	return 0
+}
+
+func (x *DataMakeRequest) GetDisk() bool {
+	if x != nil {
+		return x.Disk
+	}
+	return false
 }
 
 // DataFill is file.Fill.
@@ -4676,6 +4693,66 @@ func (x *DataPiece) GetInline() []byte {
 	return nil
 }
 
+type DataChangeDiskRequest struct {
+	state         protoimpl.MessageState  `protogen:"open.v1"`
+	Header        *Header                 `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Change        *command.DataDiskChange `protobuf:"bytes,2,opt,name=change,proto3" json:"change,omitempty"`
+	Now           int64                   `protobuf:"fixed64,3,opt,name=now,proto3" json:"now,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataChangeDiskRequest) Reset() {
+	*x = DataChangeDiskRequest{}
+	mi := &file_data_service_proto_msgTypes[63]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataChangeDiskRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataChangeDiskRequest) ProtoMessage() {}
+
+func (x *DataChangeDiskRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[63]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataChangeDiskRequest.ProtoReflect.Descriptor instead.
+func (*DataChangeDiskRequest) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{63}
+}
+
+func (x *DataChangeDiskRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *DataChangeDiskRequest) GetChange() *command.DataDiskChange {
+	if x != nil {
+		return x.Change
+	}
+	return nil
+}
+
+func (x *DataChangeDiskRequest) GetNow() int64 {
+	if x != nil {
+		return x.Now
+	}
+	return 0
+}
+
 type DataCommitRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -4693,14 +4770,16 @@ type DataCommitRequest struct {
 	SetAtime      *int64                 `protobuf:"fixed64,13,opt,name=set_atime,json=setAtime,proto3,oneof" json:"set_atime,omitempty"`
 	IfVersion     uint64                 `protobuf:"varint,14,opt,name=if_version,json=ifVersion,proto3" json:"if_version,omitempty"` // with if_ctime, file.Commit.IfUnchanged; 0: no condition
 	IfCtime       int64                  `protobuf:"fixed64,15,opt,name=if_ctime,json=ifCtime,proto3" json:"if_ctime,omitempty"`
-	KeepSize      bool                   `protobuf:"varint,16,opt,name=keep_size,json=keepSize,proto3" json:"keep_size,omitempty"` // file.Commit.KeepSize
+	KeepSize      bool                   `protobuf:"varint,16,opt,name=keep_size,json=keepSize,proto3" json:"keep_size,omitempty"`    // file.Commit.KeepSize
+	DiskToken     uint64                 `protobuf:"varint,17,opt,name=disk_token,json=diskToken,proto3" json:"disk_token,omitempty"` // format 0.14: of a file.DiskFence
+	DiskMade      bool                   `protobuf:"varint,18,opt,name=disk_made,json=diskMade,proto3" json:"disk_made,omitempty"`    // format 0.14: file.Commit.DiskMade
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataCommitRequest) Reset() {
 	*x = DataCommitRequest{}
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4712,7 +4791,7 @@ func (x *DataCommitRequest) String() string {
 func (*DataCommitRequest) ProtoMessage() {}
 
 func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4725,7 +4804,7 @@ func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommitRequest.ProtoReflect.Descriptor instead.
 func (*DataCommitRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{63}
+	return file_data_service_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DataCommitRequest) GetHeader() *Header {
@@ -4840,6 +4919,20 @@ func (x *DataCommitRequest) GetKeepSize() bool {
 	return false
 }
 
+func (x *DataCommitRequest) GetDiskToken() uint64 {
+	if x != nil {
+		return x.DiskToken
+	}
+	return 0
+}
+
+func (x *DataCommitRequest) GetDiskMade() bool {
+	if x != nil {
+		return x.DiskMade
+	}
+	return false
+}
+
 type DataAppendRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -4855,7 +4948,7 @@ type DataAppendRequest struct {
 
 func (x *DataAppendRequest) Reset() {
 	*x = DataAppendRequest{}
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4867,7 +4960,7 @@ func (x *DataAppendRequest) String() string {
 func (*DataAppendRequest) ProtoMessage() {}
 
 func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4880,7 +4973,7 @@ func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppendRequest.ProtoReflect.Descriptor instead.
 func (*DataAppendRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{64}
+	return file_data_service_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DataAppendRequest) GetHeader() *Header {
@@ -4951,7 +5044,7 @@ type DataCloneRequest struct {
 
 func (x *DataCloneRequest) Reset() {
 	*x = DataCloneRequest{}
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4963,7 +5056,7 @@ func (x *DataCloneRequest) String() string {
 func (*DataCloneRequest) ProtoMessage() {}
 
 func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4976,7 +5069,7 @@ func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneRequest.ProtoReflect.Descriptor instead.
 func (*DataCloneRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{65}
+	return file_data_service_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DataCloneRequest) GetHeader() *Header {
@@ -5068,7 +5161,7 @@ type DataReportRequest struct {
 
 func (x *DataReportRequest) Reset() {
 	*x = DataReportRequest{}
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5080,7 +5173,7 @@ func (x *DataReportRequest) String() string {
 func (*DataReportRequest) ProtoMessage() {}
 
 func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5093,7 +5186,7 @@ func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportRequest.ProtoReflect.Descriptor instead.
 func (*DataReportRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{66}
+	return file_data_service_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DataReportRequest) GetHeader() *Header {
@@ -5133,7 +5226,7 @@ type DataReportReply struct {
 
 func (x *DataReportReply) Reset() {
 	*x = DataReportReply{}
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5145,7 +5238,7 @@ func (x *DataReportReply) String() string {
 func (*DataReportReply) ProtoMessage() {}
 
 func (x *DataReportReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5158,7 +5251,7 @@ func (x *DataReportReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportReply.ProtoReflect.Descriptor instead.
 func (*DataReportReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{67}
+	return file_data_service_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DataReportReply) GetGroups() uint32 {
@@ -5178,7 +5271,7 @@ type DataHeldRequest struct {
 
 func (x *DataHeldRequest) Reset() {
 	*x = DataHeldRequest{}
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5190,7 +5283,7 @@ func (x *DataHeldRequest) String() string {
 func (*DataHeldRequest) ProtoMessage() {}
 
 func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5203,7 +5296,7 @@ func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldRequest.ProtoReflect.Descriptor instead.
 func (*DataHeldRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{68}
+	return file_data_service_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DataHeldRequest) GetHeader() *Header {
@@ -5232,7 +5325,7 @@ type DataHeldReply struct {
 
 func (x *DataHeldReply) Reset() {
 	*x = DataHeldReply{}
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5244,7 +5337,7 @@ func (x *DataHeldReply) String() string {
 func (*DataHeldReply) ProtoMessage() {}
 
 func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5257,7 +5350,7 @@ func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldReply.ProtoReflect.Descriptor instead.
 func (*DataHeldReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{69}
+	return file_data_service_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DataHeldReply) GetHeld() []bool {
@@ -5298,7 +5391,7 @@ type DataStoredRequest struct {
 
 func (x *DataStoredRequest) Reset() {
 	*x = DataStoredRequest{}
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5310,7 +5403,7 @@ func (x *DataStoredRequest) String() string {
 func (*DataStoredRequest) ProtoMessage() {}
 
 func (x *DataStoredRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5323,7 +5416,7 @@ func (x *DataStoredRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStoredRequest.ProtoReflect.Descriptor instead.
 func (*DataStoredRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{70}
+	return file_data_service_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DataStoredRequest) GetHeader() *Header {
@@ -5350,7 +5443,7 @@ type DataStoredReply struct {
 
 func (x *DataStoredReply) Reset() {
 	*x = DataStoredReply{}
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5362,7 +5455,7 @@ func (x *DataStoredReply) String() string {
 func (*DataStoredReply) ProtoMessage() {}
 
 func (x *DataStoredReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5375,7 +5468,7 @@ func (x *DataStoredReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStoredReply.ProtoReflect.Descriptor instead.
 func (*DataStoredReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{71}
+	return file_data_service_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DataStoredReply) GetBlocks() [][]byte {
@@ -5403,7 +5496,7 @@ type DataLocateRequest struct {
 
 func (x *DataLocateRequest) Reset() {
 	*x = DataLocateRequest{}
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5415,7 +5508,7 @@ func (x *DataLocateRequest) String() string {
 func (*DataLocateRequest) ProtoMessage() {}
 
 func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5428,7 +5521,7 @@ func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateRequest.ProtoReflect.Descriptor instead.
 func (*DataLocateRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{72}
+	return file_data_service_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DataLocateRequest) GetHeader() *Header {
@@ -5462,7 +5555,7 @@ type DataLocateReply struct {
 
 func (x *DataLocateReply) Reset() {
 	*x = DataLocateReply{}
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5474,7 +5567,7 @@ func (x *DataLocateReply) String() string {
 func (*DataLocateReply) ProtoMessage() {}
 
 func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5487,7 +5580,7 @@ func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateReply.ProtoReflect.Descriptor instead.
 func (*DataLocateReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{73}
+	return file_data_service_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DataLocateReply) GetPlaces() []*DataPlace {
@@ -5513,7 +5606,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5525,7 +5618,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5538,7 +5631,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{74}
+	return file_data_service_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DataPlace) GetNodes() []uint64 {
@@ -5558,7 +5651,7 @@ type DataBadRequest struct {
 
 func (x *DataBadRequest) Reset() {
 	*x = DataBadRequest{}
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5570,7 +5663,7 @@ func (x *DataBadRequest) String() string {
 func (*DataBadRequest) ProtoMessage() {}
 
 func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5583,7 +5676,7 @@ func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadRequest.ProtoReflect.Descriptor instead.
 func (*DataBadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{75}
+	return file_data_service_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DataBadRequest) GetHeader() *Header {
@@ -5610,7 +5703,7 @@ type DataBad struct {
 
 func (x *DataBad) Reset() {
 	*x = DataBad{}
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5622,7 +5715,7 @@ func (x *DataBad) String() string {
 func (*DataBad) ProtoMessage() {}
 
 func (x *DataBad) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5635,7 +5728,7 @@ func (x *DataBad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBad.ProtoReflect.Descriptor instead.
 func (*DataBad) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{76}
+	return file_data_service_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *DataBad) GetBlock() []byte {
@@ -5660,7 +5753,7 @@ type DataBadReply struct {
 
 func (x *DataBadReply) Reset() {
 	*x = DataBadReply{}
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5672,7 +5765,7 @@ func (x *DataBadReply) String() string {
 func (*DataBadReply) ProtoMessage() {}
 
 func (x *DataBadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5685,7 +5778,7 @@ func (x *DataBadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadReply.ProtoReflect.Descriptor instead.
 func (*DataBadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{77}
+	return file_data_service_proto_rawDescGZIP(), []int{78}
 }
 
 type DataLastCopyRequest struct {
@@ -5699,7 +5792,7 @@ type DataLastCopyRequest struct {
 
 func (x *DataLastCopyRequest) Reset() {
 	*x = DataLastCopyRequest{}
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5711,7 +5804,7 @@ func (x *DataLastCopyRequest) String() string {
 func (*DataLastCopyRequest) ProtoMessage() {}
 
 func (x *DataLastCopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5724,7 +5817,7 @@ func (x *DataLastCopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLastCopyRequest.ProtoReflect.Descriptor instead.
 func (*DataLastCopyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{78}
+	return file_data_service_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *DataLastCopyRequest) GetHeader() *Header {
@@ -5759,7 +5852,7 @@ type DataLastCopyReply struct {
 
 func (x *DataLastCopyReply) Reset() {
 	*x = DataLastCopyReply{}
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5771,7 +5864,7 @@ func (x *DataLastCopyReply) String() string {
 func (*DataLastCopyReply) ProtoMessage() {}
 
 func (x *DataLastCopyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5784,7 +5877,7 @@ func (x *DataLastCopyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLastCopyReply.ProtoReflect.Descriptor instead.
 func (*DataLastCopyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{79}
+	return file_data_service_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *DataLastCopyReply) GetDone() bool {
@@ -5819,7 +5912,7 @@ type DataCareRequest struct {
 
 func (x *DataCareRequest) Reset() {
 	*x = DataCareRequest{}
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5831,7 +5924,7 @@ func (x *DataCareRequest) String() string {
 func (*DataCareRequest) ProtoMessage() {}
 
 func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5844,7 +5937,7 @@ func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareRequest.ProtoReflect.Descriptor instead.
 func (*DataCareRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{80}
+	return file_data_service_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DataCareRequest) GetHeader() *Header {
@@ -5900,7 +5993,7 @@ type DataCareReply struct {
 
 func (x *DataCareReply) Reset() {
 	*x = DataCareReply{}
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5912,7 +6005,7 @@ func (x *DataCareReply) String() string {
 func (*DataCareReply) ProtoMessage() {}
 
 func (x *DataCareReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5925,7 +6018,7 @@ func (x *DataCareReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareReply.ProtoReflect.Descriptor instead.
 func (*DataCareReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{81}
+	return file_data_service_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *DataCareReply) GetBlocks() uint64 {
@@ -6108,7 +6201,7 @@ type DataCopies struct {
 
 func (x *DataCopies) Reset() {
 	*x = DataCopies{}
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6120,7 +6213,7 @@ func (x *DataCopies) String() string {
 func (*DataCopies) ProtoMessage() {}
 
 func (x *DataCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6133,7 +6226,7 @@ func (x *DataCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCopies.ProtoReflect.Descriptor instead.
 func (*DataCopies) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{82}
+	return file_data_service_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *DataCopies) GetCopies() uint32 {
@@ -6179,7 +6272,7 @@ type DataStore struct {
 
 func (x *DataStore) Reset() {
 	*x = DataStore{}
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6191,7 +6284,7 @@ func (x *DataStore) String() string {
 func (*DataStore) ProtoMessage() {}
 
 func (x *DataStore) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6204,7 +6297,7 @@ func (x *DataStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStore.ProtoReflect.Descriptor instead.
 func (*DataStore) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{83}
+	return file_data_service_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *DataStore) GetNode() uint64 {
@@ -6269,7 +6362,7 @@ type DataCheckRequest struct {
 
 func (x *DataCheckRequest) Reset() {
 	*x = DataCheckRequest{}
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6281,7 +6374,7 @@ func (x *DataCheckRequest) String() string {
 func (*DataCheckRequest) ProtoMessage() {}
 
 func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6294,7 +6387,7 @@ func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckRequest.ProtoReflect.Descriptor instead.
 func (*DataCheckRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{84}
+	return file_data_service_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *DataCheckRequest) GetHeader() *Header {
@@ -6343,7 +6436,7 @@ type DataCheckReply struct {
 
 func (x *DataCheckReply) Reset() {
 	*x = DataCheckReply{}
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6355,7 +6448,7 @@ func (x *DataCheckReply) String() string {
 func (*DataCheckReply) ProtoMessage() {}
 
 func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6368,7 +6461,7 @@ func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckReply.ProtoReflect.Descriptor instead.
 func (*DataCheckReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{85}
+	return file_data_service_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *DataCheckReply) GetNext() []byte {
@@ -6404,7 +6497,7 @@ type DataFinding struct {
 
 func (x *DataFinding) Reset() {
 	*x = DataFinding{}
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6416,7 +6509,7 @@ func (x *DataFinding) String() string {
 func (*DataFinding) ProtoMessage() {}
 
 func (x *DataFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6429,7 +6522,7 @@ func (x *DataFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFinding.ProtoReflect.Descriptor instead.
 func (*DataFinding) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{86}
+	return file_data_service_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *DataFinding) GetWhat() string {
@@ -6478,7 +6571,7 @@ type DataFileLock struct {
 
 func (x *DataFileLock) Reset() {
 	*x = DataFileLock{}
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6490,7 +6583,7 @@ func (x *DataFileLock) String() string {
 func (*DataFileLock) ProtoMessage() {}
 
 func (x *DataFileLock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6503,7 +6596,7 @@ func (x *DataFileLock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFileLock.ProtoReflect.Descriptor instead.
 func (*DataFileLock) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{87}
+	return file_data_service_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *DataFileLock) GetIno() uint64 {
@@ -6599,7 +6692,7 @@ type DataLockRequest struct {
 
 func (x *DataLockRequest) Reset() {
 	*x = DataLockRequest{}
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6611,7 +6704,7 @@ func (x *DataLockRequest) String() string {
 func (*DataLockRequest) ProtoMessage() {}
 
 func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6624,7 +6717,7 @@ func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockRequest.ProtoReflect.Descriptor instead.
 func (*DataLockRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{88}
+	return file_data_service_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *DataLockRequest) GetHeader() *Header {
@@ -6744,7 +6837,7 @@ type DataLockProbe struct {
 
 func (x *DataLockProbe) Reset() {
 	*x = DataLockProbe{}
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6756,7 +6849,7 @@ func (x *DataLockProbe) String() string {
 func (*DataLockProbe) ProtoMessage() {}
 
 func (x *DataLockProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6769,7 +6862,7 @@ func (x *DataLockProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockProbe.ProtoReflect.Descriptor instead.
 func (*DataLockProbe) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{89}
+	return file_data_service_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *DataLockProbe) GetNumber() uint64 {
@@ -6810,7 +6903,7 @@ type DataLockReply struct {
 
 func (x *DataLockReply) Reset() {
 	*x = DataLockReply{}
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6822,7 +6915,7 @@ func (x *DataLockReply) String() string {
 func (*DataLockReply) ProtoMessage() {}
 
 func (x *DataLockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6835,7 +6928,7 @@ func (x *DataLockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockReply.ProtoReflect.Descriptor instead.
 func (*DataLockReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{90}
+	return file_data_service_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *DataLockReply) GetUnknown() bool {
@@ -6924,7 +7017,7 @@ type DataKeepLocksRequest struct {
 
 func (x *DataKeepLocksRequest) Reset() {
 	*x = DataKeepLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6936,7 +7029,7 @@ func (x *DataKeepLocksRequest) String() string {
 func (*DataKeepLocksRequest) ProtoMessage() {}
 
 func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6949,7 +7042,7 @@ func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{91}
+	return file_data_service_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *DataKeepLocksRequest) GetHeader() *Header {
@@ -7063,7 +7156,7 @@ type DataKeepLocksReply struct {
 
 func (x *DataKeepLocksReply) Reset() {
 	*x = DataKeepLocksReply{}
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7075,7 +7168,7 @@ func (x *DataKeepLocksReply) String() string {
 func (*DataKeepLocksReply) ProtoMessage() {}
 
 func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7088,7 +7181,7 @@ func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksReply.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{92}
+	return file_data_service_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *DataKeepLocksReply) GetEpoch() uint64 {
@@ -7136,7 +7229,7 @@ type DataLocksRequest struct {
 
 func (x *DataLocksRequest) Reset() {
 	*x = DataLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7148,7 +7241,7 @@ func (x *DataLocksRequest) String() string {
 func (*DataLocksRequest) ProtoMessage() {}
 
 func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7161,7 +7254,7 @@ func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{93}
+	return file_data_service_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *DataLocksRequest) GetHeader() *Header {
@@ -7190,7 +7283,7 @@ type DataLocksReply struct {
 
 func (x *DataLocksReply) Reset() {
 	*x = DataLocksReply{}
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7202,7 +7295,7 @@ func (x *DataLocksReply) String() string {
 func (*DataLocksReply) ProtoMessage() {}
 
 func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7215,7 +7308,7 @@ func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksReply.ProtoReflect.Descriptor instead.
 func (*DataLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{94}
+	return file_data_service_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *DataLocksReply) GetHeld() []*DataFileLock {
@@ -7263,7 +7356,7 @@ type BlockPutRequest struct {
 
 func (x *BlockPutRequest) Reset() {
 	*x = BlockPutRequest{}
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7275,7 +7368,7 @@ func (x *BlockPutRequest) String() string {
 func (*BlockPutRequest) ProtoMessage() {}
 
 func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7288,7 +7381,7 @@ func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutRequest.ProtoReflect.Descriptor instead.
 func (*BlockPutRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{95}
+	return file_data_service_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *BlockPutRequest) GetHeader() *Header {
@@ -7363,7 +7456,7 @@ type BlockPutReply struct {
 
 func (x *BlockPutReply) Reset() {
 	*x = BlockPutReply{}
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7375,7 +7468,7 @@ func (x *BlockPutReply) String() string {
 func (*BlockPutReply) ProtoMessage() {}
 
 func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7388,7 +7481,7 @@ func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutReply.ProtoReflect.Descriptor instead.
 func (*BlockPutReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{96}
+	return file_data_service_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *BlockPutReply) GetSynced() bool {
@@ -7415,7 +7508,7 @@ type BlockReadRequest struct {
 
 func (x *BlockReadRequest) Reset() {
 	*x = BlockReadRequest{}
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7427,7 +7520,7 @@ func (x *BlockReadRequest) String() string {
 func (*BlockReadRequest) ProtoMessage() {}
 
 func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7440,7 +7533,7 @@ func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadRequest.ProtoReflect.Descriptor instead.
 func (*BlockReadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{97}
+	return file_data_service_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *BlockReadRequest) GetHeader() *Header {
@@ -7509,7 +7602,7 @@ type BlockReadReply struct {
 
 func (x *BlockReadReply) Reset() {
 	*x = BlockReadReply{}
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7521,7 +7614,7 @@ func (x *BlockReadReply) String() string {
 func (*BlockReadReply) ProtoMessage() {}
 
 func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7534,7 +7627,7 @@ func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadReply.ProtoReflect.Descriptor instead.
 func (*BlockReadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{98}
+	return file_data_service_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *BlockReadReply) GetData() []byte {
@@ -7561,7 +7654,7 @@ type BlockDeleteRequest struct {
 
 func (x *BlockDeleteRequest) Reset() {
 	*x = BlockDeleteRequest{}
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7573,7 +7666,7 @@ func (x *BlockDeleteRequest) String() string {
 func (*BlockDeleteRequest) ProtoMessage() {}
 
 func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7586,7 +7679,7 @@ func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteRequest.ProtoReflect.Descriptor instead.
 func (*BlockDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{99}
+	return file_data_service_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *BlockDeleteRequest) GetHeader() *Header {
@@ -7611,7 +7704,7 @@ type BlockDeleteReply struct {
 
 func (x *BlockDeleteReply) Reset() {
 	*x = BlockDeleteReply{}
-	mi := &file_data_service_proto_msgTypes[100]
+	mi := &file_data_service_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7623,7 +7716,7 @@ func (x *BlockDeleteReply) String() string {
 func (*BlockDeleteReply) ProtoMessage() {}
 
 func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[100]
+	mi := &file_data_service_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7636,7 +7729,7 @@ func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteReply.ProtoReflect.Descriptor instead.
 func (*BlockDeleteReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{100}
+	return file_data_service_proto_rawDescGZIP(), []int{101}
 }
 
 type BlockSyncRequest struct {
@@ -7648,7 +7741,7 @@ type BlockSyncRequest struct {
 
 func (x *BlockSyncRequest) Reset() {
 	*x = BlockSyncRequest{}
-	mi := &file_data_service_proto_msgTypes[101]
+	mi := &file_data_service_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7660,7 +7753,7 @@ func (x *BlockSyncRequest) String() string {
 func (*BlockSyncRequest) ProtoMessage() {}
 
 func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[101]
+	mi := &file_data_service_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7673,7 +7766,7 @@ func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncRequest.ProtoReflect.Descriptor instead.
 func (*BlockSyncRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{101}
+	return file_data_service_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *BlockSyncRequest) GetHeader() *Header {
@@ -7691,7 +7784,7 @@ type BlockSyncReply struct {
 
 func (x *BlockSyncReply) Reset() {
 	*x = BlockSyncReply{}
-	mi := &file_data_service_proto_msgTypes[102]
+	mi := &file_data_service_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7703,7 +7796,7 @@ func (x *BlockSyncReply) String() string {
 func (*BlockSyncReply) ProtoMessage() {}
 
 func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[102]
+	mi := &file_data_service_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7716,7 +7809,7 @@ func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncReply.ProtoReflect.Descriptor instead.
 func (*BlockSyncReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{102}
+	return file_data_service_proto_rawDescGZIP(), []int{103}
 }
 
 type BlockSpaceRequest struct {
@@ -7728,7 +7821,7 @@ type BlockSpaceRequest struct {
 
 func (x *BlockSpaceRequest) Reset() {
 	*x = BlockSpaceRequest{}
-	mi := &file_data_service_proto_msgTypes[103]
+	mi := &file_data_service_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7740,7 +7833,7 @@ func (x *BlockSpaceRequest) String() string {
 func (*BlockSpaceRequest) ProtoMessage() {}
 
 func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[103]
+	mi := &file_data_service_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7753,7 +7846,7 @@ func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceRequest.ProtoReflect.Descriptor instead.
 func (*BlockSpaceRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{103}
+	return file_data_service_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *BlockSpaceRequest) GetHeader() *Header {
@@ -7775,7 +7868,7 @@ type BlockSpaceReply struct {
 
 func (x *BlockSpaceReply) Reset() {
 	*x = BlockSpaceReply{}
-	mi := &file_data_service_proto_msgTypes[104]
+	mi := &file_data_service_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7787,7 +7880,7 @@ func (x *BlockSpaceReply) String() string {
 func (*BlockSpaceReply) ProtoMessage() {}
 
 func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[104]
+	mi := &file_data_service_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7800,7 +7893,7 @@ func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceReply.ProtoReflect.Descriptor instead.
 func (*BlockSpaceReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{104}
+	return file_data_service_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *BlockSpaceReply) GetFree() int64 {
@@ -7841,7 +7934,7 @@ type BlockHaveRequest struct {
 
 func (x *BlockHaveRequest) Reset() {
 	*x = BlockHaveRequest{}
-	mi := &file_data_service_proto_msgTypes[105]
+	mi := &file_data_service_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7853,7 +7946,7 @@ func (x *BlockHaveRequest) String() string {
 func (*BlockHaveRequest) ProtoMessage() {}
 
 func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[105]
+	mi := &file_data_service_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7866,7 +7959,7 @@ func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveRequest.ProtoReflect.Descriptor instead.
 func (*BlockHaveRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{105}
+	return file_data_service_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *BlockHaveRequest) GetHeader() *Header {
@@ -7892,7 +7985,7 @@ type BlockHaveReply struct {
 
 func (x *BlockHaveReply) Reset() {
 	*x = BlockHaveReply{}
-	mi := &file_data_service_proto_msgTypes[106]
+	mi := &file_data_service_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7904,7 +7997,7 @@ func (x *BlockHaveReply) String() string {
 func (*BlockHaveReply) ProtoMessage() {}
 
 func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[106]
+	mi := &file_data_service_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7917,7 +8010,7 @@ func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveReply.ProtoReflect.Descriptor instead.
 func (*BlockHaveReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{106}
+	return file_data_service_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *BlockHaveReply) GetSizes() []uint32 {
@@ -7937,7 +8030,7 @@ type BlockFetchRequest struct {
 
 func (x *BlockFetchRequest) Reset() {
 	*x = BlockFetchRequest{}
-	mi := &file_data_service_proto_msgTypes[107]
+	mi := &file_data_service_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7949,7 +8042,7 @@ func (x *BlockFetchRequest) String() string {
 func (*BlockFetchRequest) ProtoMessage() {}
 
 func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[107]
+	mi := &file_data_service_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7962,7 +8055,7 @@ func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchRequest.ProtoReflect.Descriptor instead.
 func (*BlockFetchRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{107}
+	return file_data_service_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *BlockFetchRequest) GetHeader() *Header {
@@ -7991,7 +8084,7 @@ type BlockFetch struct {
 
 func (x *BlockFetch) Reset() {
 	*x = BlockFetch{}
-	mi := &file_data_service_proto_msgTypes[108]
+	mi := &file_data_service_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8003,7 +8096,7 @@ func (x *BlockFetch) String() string {
 func (*BlockFetch) ProtoMessage() {}
 
 func (x *BlockFetch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[108]
+	mi := &file_data_service_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8016,7 +8109,7 @@ func (x *BlockFetch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetch.ProtoReflect.Descriptor instead.
 func (*BlockFetch) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{108}
+	return file_data_service_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *BlockFetch) GetBlock() []byte {
@@ -8056,7 +8149,7 @@ type BlockFetchReply struct {
 
 func (x *BlockFetchReply) Reset() {
 	*x = BlockFetchReply{}
-	mi := &file_data_service_proto_msgTypes[109]
+	mi := &file_data_service_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8068,7 +8161,7 @@ func (x *BlockFetchReply) String() string {
 func (*BlockFetchReply) ProtoMessage() {}
 
 func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[109]
+	mi := &file_data_service_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8081,7 +8174,7 @@ func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchReply.ProtoReflect.Descriptor instead.
 func (*BlockFetchReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{109}
+	return file_data_service_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *BlockFetchReply) GetBlocks() []*BlockFetched {
@@ -8101,7 +8194,7 @@ type BlockFetched struct {
 
 func (x *BlockFetched) Reset() {
 	*x = BlockFetched{}
-	mi := &file_data_service_proto_msgTypes[110]
+	mi := &file_data_service_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8113,7 +8206,7 @@ func (x *BlockFetched) String() string {
 func (*BlockFetched) ProtoMessage() {}
 
 func (x *BlockFetched) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[110]
+	mi := &file_data_service_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8126,7 +8219,7 @@ func (x *BlockFetched) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetched.ProtoReflect.Descriptor instead.
 func (*BlockFetched) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{110}
+	return file_data_service_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *BlockFetched) GetKind() int32 {
@@ -8153,7 +8246,7 @@ type BlockVerifyRequest struct {
 
 func (x *BlockVerifyRequest) Reset() {
 	*x = BlockVerifyRequest{}
-	mi := &file_data_service_proto_msgTypes[111]
+	mi := &file_data_service_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8165,7 +8258,7 @@ func (x *BlockVerifyRequest) String() string {
 func (*BlockVerifyRequest) ProtoMessage() {}
 
 func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[111]
+	mi := &file_data_service_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8178,7 +8271,7 @@ func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyRequest.ProtoReflect.Descriptor instead.
 func (*BlockVerifyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{111}
+	return file_data_service_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *BlockVerifyRequest) GetHeader() *Header {
@@ -8204,7 +8297,7 @@ type BlockVerifyReply struct {
 
 func (x *BlockVerifyReply) Reset() {
 	*x = BlockVerifyReply{}
-	mi := &file_data_service_proto_msgTypes[112]
+	mi := &file_data_service_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8216,7 +8309,7 @@ func (x *BlockVerifyReply) String() string {
 func (*BlockVerifyReply) ProtoMessage() {}
 
 func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[112]
+	mi := &file_data_service_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8229,7 +8322,7 @@ func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyReply.ProtoReflect.Descriptor instead.
 func (*BlockVerifyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{112}
+	return file_data_service_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *BlockVerifyReply) GetKinds() []int32 {
@@ -8250,7 +8343,7 @@ type BlockListRequest struct {
 
 func (x *BlockListRequest) Reset() {
 	*x = BlockListRequest{}
-	mi := &file_data_service_proto_msgTypes[113]
+	mi := &file_data_service_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8262,7 +8355,7 @@ func (x *BlockListRequest) String() string {
 func (*BlockListRequest) ProtoMessage() {}
 
 func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[113]
+	mi := &file_data_service_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8275,7 +8368,7 @@ func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListRequest.ProtoReflect.Descriptor instead.
 func (*BlockListRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{113}
+	return file_data_service_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *BlockListRequest) GetHeader() *Header {
@@ -8309,7 +8402,7 @@ type BlockListReply struct {
 
 func (x *BlockListReply) Reset() {
 	*x = BlockListReply{}
-	mi := &file_data_service_proto_msgTypes[114]
+	mi := &file_data_service_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8321,7 +8414,7 @@ func (x *BlockListReply) String() string {
 func (*BlockListReply) ProtoMessage() {}
 
 func (x *BlockListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[114]
+	mi := &file_data_service_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8334,7 +8427,7 @@ func (x *BlockListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListReply.ProtoReflect.Descriptor instead.
 func (*BlockListReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{114}
+	return file_data_service_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *BlockListReply) GetBlocks() [][]byte {
@@ -8360,7 +8453,7 @@ type BlockCollectRequest struct {
 
 func (x *BlockCollectRequest) Reset() {
 	*x = BlockCollectRequest{}
-	mi := &file_data_service_proto_msgTypes[115]
+	mi := &file_data_service_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8372,7 +8465,7 @@ func (x *BlockCollectRequest) String() string {
 func (*BlockCollectRequest) ProtoMessage() {}
 
 func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[115]
+	mi := &file_data_service_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8385,7 +8478,7 @@ func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectRequest.ProtoReflect.Descriptor instead.
 func (*BlockCollectRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{115}
+	return file_data_service_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *BlockCollectRequest) GetHeader() *Header {
@@ -8404,7 +8497,7 @@ type BlockCollectReply struct {
 
 func (x *BlockCollectReply) Reset() {
 	*x = BlockCollectReply{}
-	mi := &file_data_service_proto_msgTypes[116]
+	mi := &file_data_service_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8416,7 +8509,7 @@ func (x *BlockCollectReply) String() string {
 func (*BlockCollectReply) ProtoMessage() {}
 
 func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[116]
+	mi := &file_data_service_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8429,7 +8522,7 @@ func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectReply.ProtoReflect.Descriptor instead.
 func (*BlockCollectReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{116}
+	return file_data_service_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *BlockCollectReply) GetDeleted() int64 {
@@ -8458,7 +8551,7 @@ type DataPermitRequest struct {
 
 func (x *DataPermitRequest) Reset() {
 	*x = DataPermitRequest{}
-	mi := &file_data_service_proto_msgTypes[117]
+	mi := &file_data_service_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8470,7 +8563,7 @@ func (x *DataPermitRequest) String() string {
 func (*DataPermitRequest) ProtoMessage() {}
 
 func (x *DataPermitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[117]
+	mi := &file_data_service_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8483,7 +8576,7 @@ func (x *DataPermitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPermitRequest.ProtoReflect.Descriptor instead.
 func (*DataPermitRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{117}
+	return file_data_service_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *DataPermitRequest) GetHeader() *Header {
@@ -8565,7 +8658,7 @@ type DataPermitReply struct {
 
 func (x *DataPermitReply) Reset() {
 	*x = DataPermitReply{}
-	mi := &file_data_service_proto_msgTypes[118]
+	mi := &file_data_service_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8577,7 +8670,7 @@ func (x *DataPermitReply) String() string {
 func (*DataPermitReply) ProtoMessage() {}
 
 func (x *DataPermitReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[118]
+	mi := &file_data_service_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8590,7 +8683,7 @@ func (x *DataPermitReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPermitReply.ProtoReflect.Descriptor instead.
 func (*DataPermitReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{118}
+	return file_data_service_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *DataPermitReply) GetPath() []byte {
@@ -8609,7 +8702,7 @@ type DataAncestorsReply struct {
 
 func (x *DataAncestorsReply) Reset() {
 	*x = DataAncestorsReply{}
-	mi := &file_data_service_proto_msgTypes[119]
+	mi := &file_data_service_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8621,7 +8714,7 @@ func (x *DataAncestorsReply) String() string {
 func (*DataAncestorsReply) ProtoMessage() {}
 
 func (x *DataAncestorsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[119]
+	mi := &file_data_service_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8634,7 +8727,7 @@ func (x *DataAncestorsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAncestorsReply.ProtoReflect.Descriptor instead.
 func (*DataAncestorsReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{119}
+	return file_data_service_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *DataAncestorsReply) GetInodes() [][]byte {
@@ -8648,7 +8741,8 @@ var File_data_service_proto protoreflect.FileDescriptor
 
 const file_data_service_proto_rawDesc = "" +
 	"\n" +
-	"\x12data_service.proto\x12\x05dc.v1\x1a\x10data_quota.proto\x1a\x13data_snapshot.proto\x1a\x10data_clone.proto\x1a\x10data_watch.proto\x1a\x14data_writeback.proto\x1a\fheader.proto\"\xd0\x04\n" +
+	"\x12data_service.proto\x12\x05dc.v1\x1a\n" +
+	"data.proto\x1a\x10data_quota.proto\x1a\x13data_snapshot.proto\x1a\x10data_clone.proto\x1a\x10data_watch.proto\x1a\x14data_writeback.proto\x1a\fheader.proto\"\xfd\x04\n" +
 	"\bDataAttr\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x14\n" +
@@ -8676,7 +8770,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06xattrs\x18\x10 \x01(\bR\x06xattrs\x12/\n" +
 	"\bsettings\x18\x11 \x01(\v2\x13.dc.v1.DataSettingsR\bsettings\x12\x1b\n" +
 	"\timage_uid\x18P \x01(\rR\bimageUid\x12\x1b\n" +
-	"\timage_gid\x18Q \x01(\rR\bimageGid\"\xa1\x02\n" +
+	"\timage_gid\x18Q \x01(\rR\bimageGid\x12+\n" +
+	"\x04disk\x18R \x01(\v2\x17.dc.command.v1.DataDiskR\x04disk\"\xa1\x02\n" +
 	"\rDataAttrReply\x12#\n" +
 	"\x04attr\x18\x01 \x01(\v2\x0f.dc.v1.DataAttrR\x04attr\x12\x18\n" +
 	"\aexisted\x18\x02 \x01(\bR\aexisted\x12\x16\n" +
@@ -8943,7 +9038,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05below\x18\x03 \x01(\fR\x05below\"7\n" +
 	"\rDataPathReply\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\x12\x12\n" +
-	"\x04from\x18\x02 \x01(\x04R\x04from\"\xe3\x03\n" +
+	"\x04from\x18\x02 \x01(\x04R\x04from\"\xf7\x03\n" +
 	"\x0fDataMakeRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\x04R\x06parent\x12\x12\n" +
@@ -8962,7 +9057,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05claim\x18\x0e \x01(\rR\x05claim\x12#\n" +
 	"\x04fill\x18\x0f \x01(\v2\x0f.dc.v1.DataFillR\x04fill\x12\x1b\n" +
 	"\timage_uid\x18\x10 \x01(\rR\bimageUid\x12\x1b\n" +
-	"\timage_gid\x18\x11 \x01(\rR\bimageGidB\f\n" +
+	"\timage_gid\x18\x11 \x01(\rR\bimageGid\x12\x12\n" +
+	"\x04disk\x18\x1e \x01(\bR\x04diskB\f\n" +
 	"\n" +
 	"_full_mode\"t\n" +
 	"\bDataFill\x12\x12\n" +
@@ -9035,7 +9131,11 @@ const file_data_service_proto_rawDesc = "" +
 	"\x03len\x18\x02 \x01(\x03R\x03len\x12\x14\n" +
 	"\x05block\x18\x03 \x01(\fR\x05block\x12\x1b\n" +
 	"\tblock_off\x18\x04 \x01(\x03R\bblockOff\x12\x16\n" +
-	"\x06inline\x18\x05 \x01(\fR\x06inline\"\x89\x04\n" +
+	"\x06inline\x18\x05 \x01(\fR\x06inline\"\x87\x01\n" +
+	"\x15DataChangeDiskRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x125\n" +
+	"\x06change\x18\x02 \x01(\v2\x1d.dc.command.v1.DataDiskChangeR\x06change\x12\x10\n" +
+	"\x03now\x18\x03 \x01(\x10R\x03now\"\xc5\x04\n" +
 	"\x11DataCommitRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12+\n" +
@@ -9056,7 +9156,10 @@ const file_data_service_proto_rawDesc = "" +
 	"\n" +
 	"if_version\x18\x0e \x01(\x04R\tifVersion\x12\x19\n" +
 	"\bif_ctime\x18\x0f \x01(\x10R\aifCtime\x12\x1b\n" +
-	"\tkeep_size\x18\x10 \x01(\bR\bkeepSizeB\f\n" +
+	"\tkeep_size\x18\x10 \x01(\bR\bkeepSize\x12\x1d\n" +
+	"\n" +
+	"disk_token\x18\x11 \x01(\x04R\tdiskToken\x12\x1b\n" +
+	"\tdisk_made\x18\x12 \x01(\bR\bdiskMadeB\f\n" +
 	"\n" +
 	"_set_mtimeB\f\n" +
 	"\n" +
@@ -9368,7 +9471,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13DATA_LOCK_OP_UNLOCK\x10\x03\x12\x17\n" +
 	"\x13DATA_LOCK_OP_CANCEL\x10\x04\x12\x14\n" +
 	"\x10DATA_LOCK_OP_ASK\x10\x05\x12\x16\n" +
-	"\x12DATA_LOCK_OP_STATE\x10\x062\xd8\x1d\n" +
+	"\x12DATA_LOCK_OP_STATE\x10\x062\x9a\x1e\n" +
 	"\x04Data\x128\n" +
 	"\x06Lookup\x12\x18.dc.v1.DataLookupRequest\x1a\x14.dc.v1.DataAttrReply\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.DataStatRequest\x1a\x14.dc.v1.DataAttrReply\x127\n" +
@@ -9394,7 +9497,9 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06Commit\x12\x18.dc.v1.DataCommitRequest\x1a\x14.dc.v1.DataAttrReply\x128\n" +
 	"\x06Append\x12\x18.dc.v1.DataAppendRequest\x1a\x14.dc.v1.DataAttrReply\x126\n" +
 	"\x05Clone\x12\x17.dc.v1.DataCloneRequest\x1a\x14.dc.v1.DataAttrReply\x12C\n" +
-	"\tCloneTree\x12\x1b.dc.v1.DataCloneTreeRequest\x1a\x19.dc.v1.DataCloneTreeReply\x12<\n" +
+	"\tCloneTree\x12\x1b.dc.v1.DataCloneTreeRequest\x1a\x19.dc.v1.DataCloneTreeReply\x12@\n" +
+	"\n" +
+	"ChangeDisk\x12\x1c.dc.v1.DataChangeDiskRequest\x1a\x14.dc.v1.DataAttrReply\x12<\n" +
 	"\bSetXattr\x12\x1a.dc.v1.DataSetXattrRequest\x1a\x14.dc.v1.DataAttrReply\x12<\n" +
 	"\vRemoveXattr\x12\x17.dc.v1.DataXattrRequest\x1a\x14.dc.v1.DataAttrReply\x12:\n" +
 	"\x06Report\x12\x18.dc.v1.DataReportRequest\x1a\x16.dc.v1.DataReportReply\x124\n" +
@@ -9460,7 +9565,7 @@ func file_data_service_proto_rawDescGZIP() []byte {
 }
 
 var file_data_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 120)
+var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 121)
 var file_data_service_proto_goTypes = []any{
 	(DataLockOp)(0),                   // 0: dc.v1.DataLockOp
 	(*DataAttr)(nil),                  // 1: dc.v1.DataAttr
@@ -9526,337 +9631,345 @@ var file_data_service_proto_goTypes = []any{
 	(*DataSetAttrRequest)(nil),        // 61: dc.v1.DataSetAttrRequest
 	(*DataLocation)(nil),              // 62: dc.v1.DataLocation
 	(*DataPiece)(nil),                 // 63: dc.v1.DataPiece
-	(*DataCommitRequest)(nil),         // 64: dc.v1.DataCommitRequest
-	(*DataAppendRequest)(nil),         // 65: dc.v1.DataAppendRequest
-	(*DataCloneRequest)(nil),          // 66: dc.v1.DataCloneRequest
-	(*DataReportRequest)(nil),         // 67: dc.v1.DataReportRequest
-	(*DataReportReply)(nil),           // 68: dc.v1.DataReportReply
-	(*DataHeldRequest)(nil),           // 69: dc.v1.DataHeldRequest
-	(*DataHeldReply)(nil),             // 70: dc.v1.DataHeldReply
-	(*DataStoredRequest)(nil),         // 71: dc.v1.DataStoredRequest
-	(*DataStoredReply)(nil),           // 72: dc.v1.DataStoredReply
-	(*DataLocateRequest)(nil),         // 73: dc.v1.DataLocateRequest
-	(*DataLocateReply)(nil),           // 74: dc.v1.DataLocateReply
-	(*DataPlace)(nil),                 // 75: dc.v1.DataPlace
-	(*DataBadRequest)(nil),            // 76: dc.v1.DataBadRequest
-	(*DataBad)(nil),                   // 77: dc.v1.DataBad
-	(*DataBadReply)(nil),              // 78: dc.v1.DataBadReply
-	(*DataLastCopyRequest)(nil),       // 79: dc.v1.DataLastCopyRequest
-	(*DataLastCopyReply)(nil),         // 80: dc.v1.DataLastCopyReply
-	(*DataCareRequest)(nil),           // 81: dc.v1.DataCareRequest
-	(*DataCareReply)(nil),             // 82: dc.v1.DataCareReply
-	(*DataCopies)(nil),                // 83: dc.v1.DataCopies
-	(*DataStore)(nil),                 // 84: dc.v1.DataStore
-	(*DataCheckRequest)(nil),          // 85: dc.v1.DataCheckRequest
-	(*DataCheckReply)(nil),            // 86: dc.v1.DataCheckReply
-	(*DataFinding)(nil),               // 87: dc.v1.DataFinding
-	(*DataFileLock)(nil),              // 88: dc.v1.DataFileLock
-	(*DataLockRequest)(nil),           // 89: dc.v1.DataLockRequest
-	(*DataLockProbe)(nil),             // 90: dc.v1.DataLockProbe
-	(*DataLockReply)(nil),             // 91: dc.v1.DataLockReply
-	(*DataKeepLocksRequest)(nil),      // 92: dc.v1.DataKeepLocksRequest
-	(*DataKeepLocksReply)(nil),        // 93: dc.v1.DataKeepLocksReply
-	(*DataLocksRequest)(nil),          // 94: dc.v1.DataLocksRequest
-	(*DataLocksReply)(nil),            // 95: dc.v1.DataLocksReply
-	(*BlockPutRequest)(nil),           // 96: dc.v1.BlockPutRequest
-	(*BlockPutReply)(nil),             // 97: dc.v1.BlockPutReply
-	(*BlockReadRequest)(nil),          // 98: dc.v1.BlockReadRequest
-	(*BlockReadReply)(nil),            // 99: dc.v1.BlockReadReply
-	(*BlockDeleteRequest)(nil),        // 100: dc.v1.BlockDeleteRequest
-	(*BlockDeleteReply)(nil),          // 101: dc.v1.BlockDeleteReply
-	(*BlockSyncRequest)(nil),          // 102: dc.v1.BlockSyncRequest
-	(*BlockSyncReply)(nil),            // 103: dc.v1.BlockSyncReply
-	(*BlockSpaceRequest)(nil),         // 104: dc.v1.BlockSpaceRequest
-	(*BlockSpaceReply)(nil),           // 105: dc.v1.BlockSpaceReply
-	(*BlockHaveRequest)(nil),          // 106: dc.v1.BlockHaveRequest
-	(*BlockHaveReply)(nil),            // 107: dc.v1.BlockHaveReply
-	(*BlockFetchRequest)(nil),         // 108: dc.v1.BlockFetchRequest
-	(*BlockFetch)(nil),                // 109: dc.v1.BlockFetch
-	(*BlockFetchReply)(nil),           // 110: dc.v1.BlockFetchReply
-	(*BlockFetched)(nil),              // 111: dc.v1.BlockFetched
-	(*BlockVerifyRequest)(nil),        // 112: dc.v1.BlockVerifyRequest
-	(*BlockVerifyReply)(nil),          // 113: dc.v1.BlockVerifyReply
-	(*BlockListRequest)(nil),          // 114: dc.v1.BlockListRequest
-	(*BlockListReply)(nil),            // 115: dc.v1.BlockListReply
-	(*BlockCollectRequest)(nil),       // 116: dc.v1.BlockCollectRequest
-	(*BlockCollectReply)(nil),         // 117: dc.v1.BlockCollectReply
-	(*DataPermitRequest)(nil),         // 118: dc.v1.DataPermitRequest
-	(*DataPermitReply)(nil),           // 119: dc.v1.DataPermitReply
-	(*DataAncestorsReply)(nil),        // 120: dc.v1.DataAncestorsReply
-	(*DataSettings)(nil),              // 121: dc.v1.DataSettings
-	(*Header)(nil),                    // 122: dc.v1.Header
-	(*DataChangesRequest)(nil),        // 123: dc.v1.DataChangesRequest
-	(*DataCloneTreeRequest)(nil),      // 124: dc.v1.DataCloneTreeRequest
-	(*DataSnapshotRequest)(nil),       // 125: dc.v1.DataSnapshotRequest
-	(*DataReadSnapshotRequest)(nil),   // 126: dc.v1.DataReadSnapshotRequest
-	(*DataSnapshotStepRequest)(nil),   // 127: dc.v1.DataSnapshotStepRequest
-	(*DataConfigureRequest)(nil),      // 128: dc.v1.DataConfigureRequest
-	(*DataDelegateRequest)(nil),       // 129: dc.v1.DataDelegateRequest
-	(*DataKeepDelegationRequest)(nil), // 130: dc.v1.DataKeepDelegationRequest
-	(*DataWriteBackRequest)(nil),      // 131: dc.v1.DataWriteBackRequest
-	(*DataChangesReply)(nil),          // 132: dc.v1.DataChangesReply
-	(*DataCloneTreeReply)(nil),        // 133: dc.v1.DataCloneTreeReply
-	(*DataSnapshotReply)(nil),         // 134: dc.v1.DataSnapshotReply
-	(*DataSnapshotStepReply)(nil),     // 135: dc.v1.DataSnapshotStepReply
-	(*DataQuotaReply)(nil),            // 136: dc.v1.DataQuotaReply
-	(*DataDelegateReply)(nil),         // 137: dc.v1.DataDelegateReply
-	(*DataKeepDelegationReply)(nil),   // 138: dc.v1.DataKeepDelegationReply
-	(*DataWriteBackReply)(nil),        // 139: dc.v1.DataWriteBackReply
+	(*DataChangeDiskRequest)(nil),     // 64: dc.v1.DataChangeDiskRequest
+	(*DataCommitRequest)(nil),         // 65: dc.v1.DataCommitRequest
+	(*DataAppendRequest)(nil),         // 66: dc.v1.DataAppendRequest
+	(*DataCloneRequest)(nil),          // 67: dc.v1.DataCloneRequest
+	(*DataReportRequest)(nil),         // 68: dc.v1.DataReportRequest
+	(*DataReportReply)(nil),           // 69: dc.v1.DataReportReply
+	(*DataHeldRequest)(nil),           // 70: dc.v1.DataHeldRequest
+	(*DataHeldReply)(nil),             // 71: dc.v1.DataHeldReply
+	(*DataStoredRequest)(nil),         // 72: dc.v1.DataStoredRequest
+	(*DataStoredReply)(nil),           // 73: dc.v1.DataStoredReply
+	(*DataLocateRequest)(nil),         // 74: dc.v1.DataLocateRequest
+	(*DataLocateReply)(nil),           // 75: dc.v1.DataLocateReply
+	(*DataPlace)(nil),                 // 76: dc.v1.DataPlace
+	(*DataBadRequest)(nil),            // 77: dc.v1.DataBadRequest
+	(*DataBad)(nil),                   // 78: dc.v1.DataBad
+	(*DataBadReply)(nil),              // 79: dc.v1.DataBadReply
+	(*DataLastCopyRequest)(nil),       // 80: dc.v1.DataLastCopyRequest
+	(*DataLastCopyReply)(nil),         // 81: dc.v1.DataLastCopyReply
+	(*DataCareRequest)(nil),           // 82: dc.v1.DataCareRequest
+	(*DataCareReply)(nil),             // 83: dc.v1.DataCareReply
+	(*DataCopies)(nil),                // 84: dc.v1.DataCopies
+	(*DataStore)(nil),                 // 85: dc.v1.DataStore
+	(*DataCheckRequest)(nil),          // 86: dc.v1.DataCheckRequest
+	(*DataCheckReply)(nil),            // 87: dc.v1.DataCheckReply
+	(*DataFinding)(nil),               // 88: dc.v1.DataFinding
+	(*DataFileLock)(nil),              // 89: dc.v1.DataFileLock
+	(*DataLockRequest)(nil),           // 90: dc.v1.DataLockRequest
+	(*DataLockProbe)(nil),             // 91: dc.v1.DataLockProbe
+	(*DataLockReply)(nil),             // 92: dc.v1.DataLockReply
+	(*DataKeepLocksRequest)(nil),      // 93: dc.v1.DataKeepLocksRequest
+	(*DataKeepLocksReply)(nil),        // 94: dc.v1.DataKeepLocksReply
+	(*DataLocksRequest)(nil),          // 95: dc.v1.DataLocksRequest
+	(*DataLocksReply)(nil),            // 96: dc.v1.DataLocksReply
+	(*BlockPutRequest)(nil),           // 97: dc.v1.BlockPutRequest
+	(*BlockPutReply)(nil),             // 98: dc.v1.BlockPutReply
+	(*BlockReadRequest)(nil),          // 99: dc.v1.BlockReadRequest
+	(*BlockReadReply)(nil),            // 100: dc.v1.BlockReadReply
+	(*BlockDeleteRequest)(nil),        // 101: dc.v1.BlockDeleteRequest
+	(*BlockDeleteReply)(nil),          // 102: dc.v1.BlockDeleteReply
+	(*BlockSyncRequest)(nil),          // 103: dc.v1.BlockSyncRequest
+	(*BlockSyncReply)(nil),            // 104: dc.v1.BlockSyncReply
+	(*BlockSpaceRequest)(nil),         // 105: dc.v1.BlockSpaceRequest
+	(*BlockSpaceReply)(nil),           // 106: dc.v1.BlockSpaceReply
+	(*BlockHaveRequest)(nil),          // 107: dc.v1.BlockHaveRequest
+	(*BlockHaveReply)(nil),            // 108: dc.v1.BlockHaveReply
+	(*BlockFetchRequest)(nil),         // 109: dc.v1.BlockFetchRequest
+	(*BlockFetch)(nil),                // 110: dc.v1.BlockFetch
+	(*BlockFetchReply)(nil),           // 111: dc.v1.BlockFetchReply
+	(*BlockFetched)(nil),              // 112: dc.v1.BlockFetched
+	(*BlockVerifyRequest)(nil),        // 113: dc.v1.BlockVerifyRequest
+	(*BlockVerifyReply)(nil),          // 114: dc.v1.BlockVerifyReply
+	(*BlockListRequest)(nil),          // 115: dc.v1.BlockListRequest
+	(*BlockListReply)(nil),            // 116: dc.v1.BlockListReply
+	(*BlockCollectRequest)(nil),       // 117: dc.v1.BlockCollectRequest
+	(*BlockCollectReply)(nil),         // 118: dc.v1.BlockCollectReply
+	(*DataPermitRequest)(nil),         // 119: dc.v1.DataPermitRequest
+	(*DataPermitReply)(nil),           // 120: dc.v1.DataPermitReply
+	(*DataAncestorsReply)(nil),        // 121: dc.v1.DataAncestorsReply
+	(*DataSettings)(nil),              // 122: dc.v1.DataSettings
+	(*command.DataDisk)(nil),          // 123: dc.command.v1.DataDisk
+	(*Header)(nil),                    // 124: dc.v1.Header
+	(*command.DataDiskChange)(nil),    // 125: dc.command.v1.DataDiskChange
+	(*DataChangesRequest)(nil),        // 126: dc.v1.DataChangesRequest
+	(*DataCloneTreeRequest)(nil),      // 127: dc.v1.DataCloneTreeRequest
+	(*DataSnapshotRequest)(nil),       // 128: dc.v1.DataSnapshotRequest
+	(*DataReadSnapshotRequest)(nil),   // 129: dc.v1.DataReadSnapshotRequest
+	(*DataSnapshotStepRequest)(nil),   // 130: dc.v1.DataSnapshotStepRequest
+	(*DataConfigureRequest)(nil),      // 131: dc.v1.DataConfigureRequest
+	(*DataDelegateRequest)(nil),       // 132: dc.v1.DataDelegateRequest
+	(*DataKeepDelegationRequest)(nil), // 133: dc.v1.DataKeepDelegationRequest
+	(*DataWriteBackRequest)(nil),      // 134: dc.v1.DataWriteBackRequest
+	(*DataChangesReply)(nil),          // 135: dc.v1.DataChangesReply
+	(*DataCloneTreeReply)(nil),        // 136: dc.v1.DataCloneTreeReply
+	(*DataSnapshotReply)(nil),         // 137: dc.v1.DataSnapshotReply
+	(*DataSnapshotStepReply)(nil),     // 138: dc.v1.DataSnapshotStepReply
+	(*DataQuotaReply)(nil),            // 139: dc.v1.DataQuotaReply
+	(*DataDelegateReply)(nil),         // 140: dc.v1.DataDelegateReply
+	(*DataKeepDelegationReply)(nil),   // 141: dc.v1.DataKeepDelegationReply
+	(*DataWriteBackReply)(nil),        // 142: dc.v1.DataWriteBackReply
 }
 var file_data_service_proto_depIdxs = []int32{
-	121, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
-	1,   // 1: dc.v1.DataAttrReply.attr:type_name -> dc.v1.DataAttr
-	3,   // 2: dc.v1.DataAttrReply.grant:type_name -> dc.v1.DataGrant
-	1,   // 3: dc.v1.DataAttrReply.fresh:type_name -> dc.v1.DataAttr
-	122, // 4: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
-	7,   // 5: dc.v1.DataLeasesRequest.released:type_name -> dc.v1.DataClaim
-	122, // 6: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
-	122, // 7: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
-	7,   // 8: dc.v1.DataLeasesReply.recalled:type_name -> dc.v1.DataClaim
-	122, // 9: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
-	122, // 10: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
-	122, // 11: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
-	122, // 12: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
-	1,   // 13: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
-	14,  // 14: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
-	3,   // 15: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
-	16,  // 16: dc.v1.DataContentReply.ahead:type_name -> dc.v1.DataContentReply
-	122, // 17: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
-	1,   // 18: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
-	18,  // 19: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
-	3,   // 20: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
-	1,   // 21: dc.v1.DataReadSnapshotReply.attr:type_name -> dc.v1.DataAttr
-	18,  // 22: dc.v1.DataReadSnapshotReply.entries:type_name -> dc.v1.DataEntry
-	16,  // 23: dc.v1.DataReadSnapshotReply.content:type_name -> dc.v1.DataContentReply
-	3,   // 24: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
-	122, // 25: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
-	122, // 26: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
-	122, // 27: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
-	28,  // 28: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
-	29,  // 29: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
-	122, // 30: dc.v1.DataSplitRequest.header:type_name -> dc.v1.Header
-	122, // 31: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
-	29,  // 32: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
-	122, // 33: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
-	122, // 34: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
-	122, // 35: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
-	122, // 36: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
-	122, // 37: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
-	122, // 38: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
-	44,  // 39: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
-	48,  // 40: dc.v1.DataReclaimableReply.shared:type_name -> dc.v1.DataSharedSpace
-	44,  // 41: dc.v1.DataReclaimableReply.rest:type_name -> dc.v1.DataStop
-	122, // 42: dc.v1.DataWrittenRequest.header:type_name -> dc.v1.Header
-	51,  // 43: dc.v1.DataWrittenReply.ranges:type_name -> dc.v1.DataRange
-	46,  // 44: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
-	44,  // 45: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
-	122, // 46: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
-	122, // 47: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
-	56,  // 48: dc.v1.DataMakeRequest.fill:type_name -> dc.v1.DataFill
-	122, // 49: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
-	122, // 50: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
-	58,  // 51: dc.v1.DataUnlinkRequest.discard:type_name -> dc.v1.DataDiscard
-	122, // 52: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
-	58,  // 53: dc.v1.DataRenameRequest.discard:type_name -> dc.v1.DataDiscard
-	122, // 54: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
-	122, // 55: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
-	62,  // 56: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
-	63,  // 57: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
-	122, // 58: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
-	62,  // 59: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
-	122, // 60: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
-	122, // 61: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
-	122, // 62: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
-	122, // 63: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
-	122, // 64: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
-	75,  // 65: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
-	122, // 66: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
-	77,  // 67: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
-	122, // 68: dc.v1.DataLastCopyRequest.header:type_name -> dc.v1.Header
-	122, // 69: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
-	83,  // 70: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
-	84,  // 71: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
-	35,  // 72: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
-	122, // 73: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
-	87,  // 74: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
-	122, // 75: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
-	0,   // 76: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
-	88,  // 77: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
-	88,  // 78: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
-	88,  // 79: dc.v1.DataLockProbe.wanted:type_name -> dc.v1.DataFileLock
-	88,  // 80: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
-	90,  // 81: dc.v1.DataLockReply.probes:type_name -> dc.v1.DataLockProbe
-	122, // 82: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
-	88,  // 83: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
-	122, // 84: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
-	88,  // 85: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
-	88,  // 86: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
-	122, // 87: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
-	122, // 88: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
-	122, // 89: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
-	122, // 90: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
-	122, // 91: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
-	122, // 92: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
-	122, // 93: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
-	109, // 94: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
-	111, // 95: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
-	122, // 96: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
-	122, // 97: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
-	122, // 98: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
-	122, // 99: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
-	11,  // 100: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
-	12,  // 101: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
-	13,  // 102: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
-	15,  // 103: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
-	17,  // 104: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
-	45,  // 105: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
-	45,  // 106: dc.v1.Data.Reclaimable:input_type -> dc.v1.DataTallyRequest
-	49,  // 107: dc.v1.Data.Written:input_type -> dc.v1.DataWrittenRequest
-	123, // 108: dc.v1.Data.Changes:input_type -> dc.v1.DataChangesRequest
-	12,  // 109: dc.v1.Data.Lineage:input_type -> dc.v1.DataStatRequest
-	12,  // 110: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
-	22,  // 111: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
-	12,  // 112: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
-	26,  // 113: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
-	55,  // 114: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
-	57,  // 115: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
-	59,  // 116: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
-	59,  // 117: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
-	60,  // 118: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
-	61,  // 119: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
-	64,  // 120: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
-	65,  // 121: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
-	66,  // 122: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	124, // 123: dc.v1.Data.CloneTree:input_type -> dc.v1.DataCloneTreeRequest
-	25,  // 124: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	22,  // 125: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	67,  // 126: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	69,  // 127: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	71,  // 128: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
-	73,  // 129: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	76,  // 130: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	81,  // 131: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	79,  // 132: dc.v1.Data.LastCopy:input_type -> dc.v1.DataLastCopyRequest
-	4,   // 133: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	5,   // 134: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
-	8,   // 135: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
-	85,  // 136: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	89,  // 137: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	89,  // 138: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	89,  // 139: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
-	92,  // 140: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	94,  // 141: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	38,  // 142: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
-	40,  // 143: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
-	36,  // 144: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
-	30,  // 145: dc.v1.Data.Split:input_type -> dc.v1.DataSplitRequest
-	32,  // 146: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
-	34,  // 147: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
-	42,  // 148: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
-	53,  // 149: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
-	118, // 150: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
-	12,  // 151: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
-	125, // 152: dc.v1.Data.TakeSnapshot:input_type -> dc.v1.DataSnapshotRequest
-	125, // 153: dc.v1.Data.DropSnapshot:input_type -> dc.v1.DataSnapshotRequest
-	125, // 154: dc.v1.Data.Snapshots:input_type -> dc.v1.DataSnapshotRequest
-	126, // 155: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
-	127, // 156: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
-	128, // 157: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
-	12,  // 158: dc.v1.Data.Quota:input_type -> dc.v1.DataStatRequest
-	129, // 159: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
-	130, // 160: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
-	131, // 161: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
-	96,  // 162: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	96,  // 163: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
-	98,  // 164: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	98,  // 165: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
-	100, // 166: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	102, // 167: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	104, // 168: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	106, // 169: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	108, // 170: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	112, // 171: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	114, // 172: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	116, // 173: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 174: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 175: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	16,  // 176: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	16,  // 177: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	19,  // 178: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	52,  // 179: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
-	47,  // 180: dc.v1.Data.Reclaimable:output_type -> dc.v1.DataReclaimableReply
-	50,  // 181: dc.v1.Data.Written:output_type -> dc.v1.DataWrittenReply
-	132, // 182: dc.v1.Data.Changes:output_type -> dc.v1.DataChangesReply
-	120, // 183: dc.v1.Data.Lineage:output_type -> dc.v1.DataAncestorsReply
-	21,  // 184: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	23,  // 185: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	24,  // 186: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	27,  // 187: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 188: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 189: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 190: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 191: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 192: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 193: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 194: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 195: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 196: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	133, // 197: dc.v1.Data.CloneTree:output_type -> dc.v1.DataCloneTreeReply
-	2,   // 198: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 199: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	68,  // 200: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	70,  // 201: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	72,  // 202: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
-	74,  // 203: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	78,  // 204: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	82,  // 205: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	80,  // 206: dc.v1.Data.LastCopy:output_type -> dc.v1.DataLastCopyReply
-	10,  // 207: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	6,   // 208: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
-	9,   // 209: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
-	86,  // 210: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	91,  // 211: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	91,  // 212: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	91,  // 213: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
-	93,  // 214: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	95,  // 215: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	39,  // 216: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	41,  // 217: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	37,  // 218: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	31,  // 219: dc.v1.Data.Split:output_type -> dc.v1.DataSplitReply
-	33,  // 220: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	35,  // 221: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	43,  // 222: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	54,  // 223: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	119, // 224: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
-	120, // 225: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
-	134, // 226: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
-	134, // 227: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
-	134, // 228: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
-	20,  // 229: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
-	135, // 230: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
-	2,   // 231: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
-	136, // 232: dc.v1.Data.Quota:output_type -> dc.v1.DataQuotaReply
-	137, // 233: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
-	138, // 234: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
-	139, // 235: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
-	97,  // 236: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	97,  // 237: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
-	99,  // 238: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	99,  // 239: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
-	101, // 240: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	103, // 241: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	105, // 242: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	107, // 243: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	110, // 244: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	113, // 245: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	115, // 246: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	117, // 247: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	174, // [174:248] is the sub-list for method output_type
-	100, // [100:174] is the sub-list for method input_type
-	100, // [100:100] is the sub-list for extension type_name
-	100, // [100:100] is the sub-list for extension extendee
-	0,   // [0:100] is the sub-list for field type_name
+	122, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
+	123, // 1: dc.v1.DataAttr.disk:type_name -> dc.command.v1.DataDisk
+	1,   // 2: dc.v1.DataAttrReply.attr:type_name -> dc.v1.DataAttr
+	3,   // 3: dc.v1.DataAttrReply.grant:type_name -> dc.v1.DataGrant
+	1,   // 4: dc.v1.DataAttrReply.fresh:type_name -> dc.v1.DataAttr
+	124, // 5: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
+	7,   // 6: dc.v1.DataLeasesRequest.released:type_name -> dc.v1.DataClaim
+	124, // 7: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
+	124, // 8: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
+	7,   // 9: dc.v1.DataLeasesReply.recalled:type_name -> dc.v1.DataClaim
+	124, // 10: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
+	124, // 11: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
+	124, // 12: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
+	124, // 13: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
+	1,   // 14: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
+	14,  // 15: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
+	3,   // 16: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
+	16,  // 17: dc.v1.DataContentReply.ahead:type_name -> dc.v1.DataContentReply
+	124, // 18: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
+	1,   // 19: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
+	18,  // 20: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
+	3,   // 21: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
+	1,   // 22: dc.v1.DataReadSnapshotReply.attr:type_name -> dc.v1.DataAttr
+	18,  // 23: dc.v1.DataReadSnapshotReply.entries:type_name -> dc.v1.DataEntry
+	16,  // 24: dc.v1.DataReadSnapshotReply.content:type_name -> dc.v1.DataContentReply
+	3,   // 25: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
+	124, // 26: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
+	124, // 27: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
+	124, // 28: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
+	28,  // 29: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
+	29,  // 30: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
+	124, // 31: dc.v1.DataSplitRequest.header:type_name -> dc.v1.Header
+	124, // 32: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
+	29,  // 33: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
+	124, // 34: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
+	124, // 35: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
+	124, // 36: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
+	124, // 37: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
+	124, // 38: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
+	124, // 39: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
+	44,  // 40: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
+	48,  // 41: dc.v1.DataReclaimableReply.shared:type_name -> dc.v1.DataSharedSpace
+	44,  // 42: dc.v1.DataReclaimableReply.rest:type_name -> dc.v1.DataStop
+	124, // 43: dc.v1.DataWrittenRequest.header:type_name -> dc.v1.Header
+	51,  // 44: dc.v1.DataWrittenReply.ranges:type_name -> dc.v1.DataRange
+	46,  // 45: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
+	44,  // 46: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
+	124, // 47: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
+	124, // 48: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
+	56,  // 49: dc.v1.DataMakeRequest.fill:type_name -> dc.v1.DataFill
+	124, // 50: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
+	124, // 51: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
+	58,  // 52: dc.v1.DataUnlinkRequest.discard:type_name -> dc.v1.DataDiscard
+	124, // 53: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
+	58,  // 54: dc.v1.DataRenameRequest.discard:type_name -> dc.v1.DataDiscard
+	124, // 55: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
+	124, // 56: dc.v1.DataChangeDiskRequest.header:type_name -> dc.v1.Header
+	125, // 57: dc.v1.DataChangeDiskRequest.change:type_name -> dc.command.v1.DataDiskChange
+	124, // 58: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
+	62,  // 59: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
+	63,  // 60: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
+	124, // 61: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
+	62,  // 62: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
+	124, // 63: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
+	124, // 64: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
+	124, // 65: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
+	124, // 66: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
+	124, // 67: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
+	76,  // 68: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
+	124, // 69: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
+	78,  // 70: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
+	124, // 71: dc.v1.DataLastCopyRequest.header:type_name -> dc.v1.Header
+	124, // 72: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
+	84,  // 73: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
+	85,  // 74: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
+	35,  // 75: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
+	124, // 76: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
+	88,  // 77: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
+	124, // 78: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
+	0,   // 79: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
+	89,  // 80: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
+	89,  // 81: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
+	89,  // 82: dc.v1.DataLockProbe.wanted:type_name -> dc.v1.DataFileLock
+	89,  // 83: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
+	91,  // 84: dc.v1.DataLockReply.probes:type_name -> dc.v1.DataLockProbe
+	124, // 85: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
+	89,  // 86: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
+	124, // 87: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
+	89,  // 88: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
+	89,  // 89: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
+	124, // 90: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
+	124, // 91: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
+	124, // 92: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
+	124, // 93: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
+	124, // 94: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
+	124, // 95: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
+	124, // 96: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
+	110, // 97: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
+	112, // 98: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
+	124, // 99: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
+	124, // 100: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
+	124, // 101: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
+	124, // 102: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
+	11,  // 103: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
+	12,  // 104: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
+	13,  // 105: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
+	15,  // 106: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
+	17,  // 107: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
+	45,  // 108: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
+	45,  // 109: dc.v1.Data.Reclaimable:input_type -> dc.v1.DataTallyRequest
+	49,  // 110: dc.v1.Data.Written:input_type -> dc.v1.DataWrittenRequest
+	126, // 111: dc.v1.Data.Changes:input_type -> dc.v1.DataChangesRequest
+	12,  // 112: dc.v1.Data.Lineage:input_type -> dc.v1.DataStatRequest
+	12,  // 113: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
+	22,  // 114: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
+	12,  // 115: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
+	26,  // 116: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
+	55,  // 117: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
+	57,  // 118: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
+	59,  // 119: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
+	59,  // 120: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
+	60,  // 121: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
+	61,  // 122: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
+	65,  // 123: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
+	66,  // 124: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
+	67,  // 125: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
+	127, // 126: dc.v1.Data.CloneTree:input_type -> dc.v1.DataCloneTreeRequest
+	64,  // 127: dc.v1.Data.ChangeDisk:input_type -> dc.v1.DataChangeDiskRequest
+	25,  // 128: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	22,  // 129: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	68,  // 130: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	70,  // 131: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	72,  // 132: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
+	74,  // 133: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	77,  // 134: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	82,  // 135: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	80,  // 136: dc.v1.Data.LastCopy:input_type -> dc.v1.DataLastCopyRequest
+	4,   // 137: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	5,   // 138: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
+	8,   // 139: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
+	86,  // 140: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	90,  // 141: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	90,  // 142: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	90,  // 143: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
+	93,  // 144: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	95,  // 145: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	38,  // 146: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	40,  // 147: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	36,  // 148: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	30,  // 149: dc.v1.Data.Split:input_type -> dc.v1.DataSplitRequest
+	32,  // 150: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
+	34,  // 151: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
+	42,  // 152: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	53,  // 153: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	119, // 154: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
+	12,  // 155: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
+	128, // 156: dc.v1.Data.TakeSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	128, // 157: dc.v1.Data.DropSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	128, // 158: dc.v1.Data.Snapshots:input_type -> dc.v1.DataSnapshotRequest
+	129, // 159: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
+	130, // 160: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
+	131, // 161: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
+	12,  // 162: dc.v1.Data.Quota:input_type -> dc.v1.DataStatRequest
+	132, // 163: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
+	133, // 164: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
+	134, // 165: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
+	97,  // 166: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	97,  // 167: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
+	99,  // 168: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	99,  // 169: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	101, // 170: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	103, // 171: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	105, // 172: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	107, // 173: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	109, // 174: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	113, // 175: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	115, // 176: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	117, // 177: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 178: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 179: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	16,  // 180: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	16,  // 181: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	19,  // 182: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	52,  // 183: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
+	47,  // 184: dc.v1.Data.Reclaimable:output_type -> dc.v1.DataReclaimableReply
+	50,  // 185: dc.v1.Data.Written:output_type -> dc.v1.DataWrittenReply
+	135, // 186: dc.v1.Data.Changes:output_type -> dc.v1.DataChangesReply
+	121, // 187: dc.v1.Data.Lineage:output_type -> dc.v1.DataAncestorsReply
+	21,  // 188: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	23,  // 189: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	24,  // 190: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	27,  // 191: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 192: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 193: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 194: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 195: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 196: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 197: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 198: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 199: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 200: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	136, // 201: dc.v1.Data.CloneTree:output_type -> dc.v1.DataCloneTreeReply
+	2,   // 202: dc.v1.Data.ChangeDisk:output_type -> dc.v1.DataAttrReply
+	2,   // 203: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 204: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	69,  // 205: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	71,  // 206: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	73,  // 207: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
+	75,  // 208: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	79,  // 209: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	83,  // 210: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	81,  // 211: dc.v1.Data.LastCopy:output_type -> dc.v1.DataLastCopyReply
+	10,  // 212: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	6,   // 213: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
+	9,   // 214: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
+	87,  // 215: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	92,  // 216: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	92,  // 217: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	92,  // 218: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
+	94,  // 219: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	96,  // 220: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	39,  // 221: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	41,  // 222: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	37,  // 223: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	31,  // 224: dc.v1.Data.Split:output_type -> dc.v1.DataSplitReply
+	33,  // 225: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	35,  // 226: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	43,  // 227: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	54,  // 228: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	120, // 229: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
+	121, // 230: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
+	137, // 231: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
+	137, // 232: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
+	137, // 233: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
+	20,  // 234: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
+	138, // 235: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
+	2,   // 236: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
+	139, // 237: dc.v1.Data.Quota:output_type -> dc.v1.DataQuotaReply
+	140, // 238: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
+	141, // 239: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
+	142, // 240: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
+	98,  // 241: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	98,  // 242: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
+	100, // 243: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	100, // 244: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	102, // 245: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	104, // 246: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	106, // 247: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	108, // 248: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	111, // 249: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	114, // 250: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	116, // 251: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	118, // 252: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	178, // [178:253] is the sub-list for method output_type
+	103, // [103:178] is the sub-list for method input_type
+	103, // [103:103] is the sub-list for extension type_name
+	103, // [103:103] is the sub-list for extension extendee
+	0,   // [0:103] is the sub-list for field type_name
 }
 
 func init() { file_data_service_proto_init() }
@@ -9873,14 +9986,14 @@ func file_data_service_proto_init() {
 	file_data_service_proto_msgTypes[33].OneofWrappers = []any{}
 	file_data_service_proto_msgTypes[54].OneofWrappers = []any{}
 	file_data_service_proto_msgTypes[60].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[63].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[64].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_service_proto_rawDesc), len(file_data_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   120,
+			NumMessages:   121,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

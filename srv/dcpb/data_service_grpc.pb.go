@@ -46,6 +46,7 @@ const (
 	Data_Append_FullMethodName         = "/dc.v1.Data/Append"
 	Data_Clone_FullMethodName          = "/dc.v1.Data/Clone"
 	Data_CloneTree_FullMethodName      = "/dc.v1.Data/CloneTree"
+	Data_ChangeDisk_FullMethodName     = "/dc.v1.Data/ChangeDisk"
 	Data_SetXattr_FullMethodName       = "/dc.v1.Data/SetXattr"
 	Data_RemoveXattr_FullMethodName    = "/dc.v1.Data/RemoveXattr"
 	Data_Report_FullMethodName         = "/dc.v1.Data/Report"
@@ -121,6 +122,8 @@ type DataClient interface {
 	Clone(ctx context.Context, in *DataCloneRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
 	// CloneTree takes one step of the copy of a file or tree. Since 0.12.
 	CloneTree(ctx context.Context, in *DataCloneTreeRequest, opts ...grpc.CallOption) (*DataCloneTreeReply, error)
+	// ChangeDisk changes the mark of the image of a disk. Since 0.14.
+	ChangeDisk(ctx context.Context, in *DataChangeDiskRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
 	SetXattr(ctx context.Context, in *DataSetXattrRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
 	RemoveXattr(ctx context.Context, in *DataXattrRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
 	// Report says which inodes a node has open.
@@ -438,6 +441,16 @@ func (c *dataClient) CloneTree(ctx context.Context, in *DataCloneTreeRequest, op
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DataCloneTreeReply)
 	err := c.cc.Invoke(ctx, Data_CloneTree_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) ChangeDisk(ctx context.Context, in *DataChangeDiskRequest, opts ...grpc.CallOption) (*DataAttrReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataAttrReply)
+	err := c.cc.Invoke(ctx, Data_ChangeDisk_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -862,6 +875,8 @@ type DataServer interface {
 	Clone(context.Context, *DataCloneRequest) (*DataAttrReply, error)
 	// CloneTree takes one step of the copy of a file or tree. Since 0.12.
 	CloneTree(context.Context, *DataCloneTreeRequest) (*DataCloneTreeReply, error)
+	// ChangeDisk changes the mark of the image of a disk. Since 0.14.
+	ChangeDisk(context.Context, *DataChangeDiskRequest) (*DataAttrReply, error)
 	SetXattr(context.Context, *DataSetXattrRequest) (*DataAttrReply, error)
 	RemoveXattr(context.Context, *DataXattrRequest) (*DataAttrReply, error)
 	// Report says which inodes a node has open.
@@ -1016,6 +1031,9 @@ func (UnimplementedDataServer) Clone(context.Context, *DataCloneRequest) (*DataA
 }
 func (UnimplementedDataServer) CloneTree(context.Context, *DataCloneTreeRequest) (*DataCloneTreeReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method CloneTree not implemented")
+}
+func (UnimplementedDataServer) ChangeDisk(context.Context, *DataChangeDiskRequest) (*DataAttrReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method ChangeDisk not implemented")
 }
 func (UnimplementedDataServer) SetXattr(context.Context, *DataSetXattrRequest) (*DataAttrReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetXattr not implemented")
@@ -1580,6 +1598,24 @@ func _Data_CloneTree_Handler(srv interface{}, ctx context.Context, dec func(inte
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(DataServer).CloneTree(ctx, req.(*DataCloneTreeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_ChangeDisk_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataChangeDiskRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).ChangeDisk(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_ChangeDisk_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).ChangeDisk(ctx, req.(*DataChangeDiskRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2359,6 +2395,10 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CloneTree",
 			Handler:    _Data_CloneTree_Handler,
+		},
+		{
+			MethodName: "ChangeDisk",
+			Handler:    _Data_ChangeDisk_Handler,
 		},
 		{
 			MethodName: "SetXattr",

@@ -24,6 +24,58 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type DataDiskChange_Step int32
+
+const (
+	DataDiskChange_STEP_UNSPECIFIED DataDiskChange_Step = 0
+	DataDiskChange_STEP_ATTACH      DataDiskChange_Step = 1 // makes node the holder, if the token is still was
+	DataDiskChange_STEP_TRUST       DataDiskChange_Step = 2 // clears untrusted, or makes an ordinary file an image
+	DataDiskChange_STEP_RESTORE     DataDiskChange_Step = 3 // makes an ordinary file an image
+)
+
+// Enum value maps for DataDiskChange_Step.
+var (
+	DataDiskChange_Step_name = map[int32]string{
+		0: "STEP_UNSPECIFIED",
+		1: "STEP_ATTACH",
+		2: "STEP_TRUST",
+		3: "STEP_RESTORE",
+	}
+	DataDiskChange_Step_value = map[string]int32{
+		"STEP_UNSPECIFIED": 0,
+		"STEP_ATTACH":      1,
+		"STEP_TRUST":       2,
+		"STEP_RESTORE":     3,
+	}
+)
+
+func (x DataDiskChange_Step) Enum() *DataDiskChange_Step {
+	p := new(DataDiskChange_Step)
+	*p = x
+	return p
+}
+
+func (x DataDiskChange_Step) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (DataDiskChange_Step) Descriptor() protoreflect.EnumDescriptor {
+	return file_data_proto_enumTypes[0].Descriptor()
+}
+
+func (DataDiskChange_Step) Type() protoreflect.EnumType {
+	return &file_data_proto_enumTypes[0]
+}
+
+func (x DataDiskChange_Step) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use DataDiskChange_Step.Descriptor instead.
+func (DataDiskChange_Step) EnumDescriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{31, 0}
+}
+
 type DataCloneTree_Step int32
 
 const (
@@ -66,11 +118,11 @@ func (x DataCloneTree_Step) String() string {
 }
 
 func (DataCloneTree_Step) Descriptor() protoreflect.EnumDescriptor {
-	return file_data_proto_enumTypes[0].Descriptor()
+	return file_data_proto_enumTypes[1].Descriptor()
 }
 
 func (DataCloneTree_Step) Type() protoreflect.EnumType {
-	return &file_data_proto_enumTypes[0]
+	return &file_data_proto_enumTypes[1]
 }
 
 func (x DataCloneTree_Step) Number() protoreflect.EnumNumber {
@@ -79,7 +131,7 @@ func (x DataCloneTree_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataCloneTree_Step.Descriptor instead.
 func (DataCloneTree_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{42, 0}
+	return file_data_proto_rawDescGZIP(), []int{45, 0}
 }
 
 type DataLeave_Step int32
@@ -124,11 +176,11 @@ func (x DataLeave_Step) String() string {
 }
 
 func (DataLeave_Step) Descriptor() protoreflect.EnumDescriptor {
-	return file_data_proto_enumTypes[1].Descriptor()
+	return file_data_proto_enumTypes[2].Descriptor()
 }
 
 func (DataLeave_Step) Type() protoreflect.EnumType {
-	return &file_data_proto_enumTypes[1]
+	return &file_data_proto_enumTypes[2]
 }
 
 func (x DataLeave_Step) Number() protoreflect.EnumNumber {
@@ -137,7 +189,7 @@ func (x DataLeave_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataLeave_Step.Descriptor instead.
 func (DataLeave_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{58, 0}
+	return file_data_proto_rawDescGZIP(), []int{61, 0}
 }
 
 type DataArrive_Step int32
@@ -176,11 +228,11 @@ func (x DataArrive_Step) String() string {
 }
 
 func (DataArrive_Step) Descriptor() protoreflect.EnumDescriptor {
-	return file_data_proto_enumTypes[2].Descriptor()
+	return file_data_proto_enumTypes[3].Descriptor()
 }
 
 func (DataArrive_Step) Type() protoreflect.EnumType {
-	return &file_data_proto_enumTypes[2]
+	return &file_data_proto_enumTypes[3]
 }
 
 func (x DataArrive_Step) Number() protoreflect.EnumNumber {
@@ -189,7 +241,7 @@ func (x DataArrive_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataArrive_Step.Descriptor instead.
 func (DataArrive_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{59, 0}
+	return file_data_proto_rawDescGZIP(), []int{62, 0}
 }
 
 type DataCommand struct {
@@ -253,6 +305,7 @@ type DataCommand struct {
 	//	*DataCommand_TrashUse
 	//	*DataCommand_RaiseFences
 	//	*DataCommand_Split
+	//	*DataCommand_Disk
 	Op            isDataCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -725,6 +778,15 @@ func (x *DataCommand) GetSplit() *DataSplit {
 	return nil
 }
 
+func (x *DataCommand) GetDisk() *DataDiskChange {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Disk); ok {
+			return x.Disk
+		}
+	}
+	return nil
+}
+
 type isDataCommand_Op interface {
 	isDataCommand_Op()
 }
@@ -891,6 +953,10 @@ type DataCommand_Split struct {
 	Split *DataSplit `protobuf:"bytes,77,opt,name=split,proto3,oneof"` // format 0.14
 }
 
+type DataCommand_Disk struct {
+	Disk *DataDiskChange `protobuf:"bytes,78,opt,name=disk,proto3,oneof"` // format 0.14
+}
+
 func (*DataCommand_Make) isDataCommand_Op() {}
 
 func (*DataCommand_Link) isDataCommand_Op() {}
@@ -970,6 +1036,8 @@ func (*DataCommand_TrashUse) isDataCommand_Op() {}
 func (*DataCommand_RaiseFences) isDataCommand_Op() {}
 
 func (*DataCommand_Split) isDataCommand_Op() {}
+
+func (*DataCommand_Disk) isDataCommand_Op() {}
 
 // DataSettings hold for a directory and the tree below it. A field that is not set is inherited.
 type DataSettings struct {
@@ -1808,6 +1876,7 @@ type DataMake struct {
 	Fill          *DataFill `protobuf:"bytes,13,opt,name=fill,proto3" json:"fill,omitempty"`                          // format 0.13: what a new regular file has from the start
 	ImageUid      uint32    `protobuf:"varint,14,opt,name=image_uid,json=imageUid,proto3" json:"image_uid,omitempty"` // format 0.13: as in DataInode
 	ImageGid      uint32    `protobuf:"varint,15,opt,name=image_gid,json=imageGid,proto3" json:"image_gid,omitempty"`
+	Disk          bool      `protobuf:"varint,16,opt,name=disk,proto3" json:"disk,omitempty"` // format 0.14: the empty image of a new disk, in an empty directory
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1945,6 +2014,13 @@ func (x *DataMake) GetImageGid() uint32 {
 		return x.ImageGid
 	}
 	return 0
+}
+
+func (x *DataMake) GetDisk() bool {
+	if x != nil {
+		return x.Disk
+	}
+	return false
 }
 
 // DataFill is file.Fill.
@@ -2918,6 +2994,7 @@ type DataCommit struct {
 	Times         *DataTimes             `protobuf:"bytes,10,opt,name=times,proto3" json:"times,omitempty"`                                // version 7
 	IfUnchanged   *DataRevision          `protobuf:"bytes,11,opt,name=if_unchanged,json=ifUnchanged,proto3" json:"if_unchanged,omitempty"` // refused if the file's bytes may differ from those of this revision
 	KeepSize      bool                   `protobuf:"varint,12,opt,name=keep_size,json=keepSize,proto3" json:"keep_size,omitempty"`         // format 0.13: the pieces are zeros, and may lie beyond the end of the file
+	Disk          *DataDiskWriter        `protobuf:"bytes,13,opt,name=disk,proto3" json:"disk,omitempty"`                                  // format 0.14: required for the image of a disk
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3036,6 +3113,236 @@ func (x *DataCommit) GetKeepSize() bool {
 	return false
 }
 
+func (x *DataCommit) GetDisk() *DataDiskWriter {
+	if x != nil {
+		return x.Disk
+	}
+	return nil
+}
+
+// DataDisk is file.Disk (docs/design/disk-images.md).
+type DataDisk struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	New           bool                   `protobuf:"varint,1,opt,name=new,proto3" json:"new,omitempty"`
+	Untrusted     bool                   `protobuf:"varint,2,opt,name=untrusted,proto3" json:"untrusted,omitempty"`
+	Node          uint64                 `protobuf:"varint,3,opt,name=node,proto3" json:"node,omitempty"`
+	Token         uint64                 `protobuf:"varint,4,opt,name=token,proto3" json:"token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataDisk) Reset() {
+	*x = DataDisk{}
+	mi := &file_data_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataDisk) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataDisk) ProtoMessage() {}
+
+func (x *DataDisk) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataDisk.ProtoReflect.Descriptor instead.
+func (*DataDisk) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *DataDisk) GetNew() bool {
+	if x != nil {
+		return x.New
+	}
+	return false
+}
+
+func (x *DataDisk) GetUntrusted() bool {
+	if x != nil {
+		return x.Untrusted
+	}
+	return false
+}
+
+func (x *DataDisk) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *DataDisk) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+// DataDiskWriter says who commits to an image. The leader has verified node and worker.
+type DataDiskWriter struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Token         uint64                 `protobuf:"varint,1,opt,name=token,proto3" json:"token,omitempty"`
+	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
+	Worker        bool                   `protobuf:"varint,3,opt,name=worker,proto3" json:"worker,omitempty"`
+	Made          bool                   `protobuf:"varint,4,opt,name=made,proto3" json:"made,omitempty"` // file.Commit.DiskMade
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataDiskWriter) Reset() {
+	*x = DataDiskWriter{}
+	mi := &file_data_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataDiskWriter) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataDiskWriter) ProtoMessage() {}
+
+func (x *DataDiskWriter) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataDiskWriter.ProtoReflect.Descriptor instead.
+func (*DataDiskWriter) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *DataDiskWriter) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *DataDiskWriter) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *DataDiskWriter) GetWorker() bool {
+	if x != nil {
+		return x.Worker
+	}
+	return false
+}
+
+func (x *DataDiskWriter) GetMade() bool {
+	if x != nil {
+		return x.Made
+	}
+	return false
+}
+
+// DataDiskChange changes the mark of an image, and ends its present token.
+type DataDiskChange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Step          DataDiskChange_Step    `protobuf:"varint,1,opt,name=step,proto3,enum=dc.command.v1.DataDiskChange_Step" json:"step,omitempty"`
+	Ino           uint64                 `protobuf:"varint,2,opt,name=ino,proto3" json:"ino,omitempty"`
+	Was           uint64                 `protobuf:"varint,3,opt,name=was,proto3" json:"was,omitempty"`             // of ATTACH
+	Node          uint64                 `protobuf:"varint,4,opt,name=node,proto3" json:"node,omitempty"`           // of ATTACH
+	Untrusted     bool                   `protobuf:"varint,5,opt,name=untrusted,proto3" json:"untrusted,omitempty"` // of ATTACH: node is a worker; of RESTORE: as in the backup
+	New           bool                   `protobuf:"varint,6,opt,name=new,proto3" json:"new,omitempty"`             // of RESTORE
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataDiskChange) Reset() {
+	*x = DataDiskChange{}
+	mi := &file_data_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataDiskChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataDiskChange) ProtoMessage() {}
+
+func (x *DataDiskChange) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataDiskChange.ProtoReflect.Descriptor instead.
+func (*DataDiskChange) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *DataDiskChange) GetStep() DataDiskChange_Step {
+	if x != nil {
+		return x.Step
+	}
+	return DataDiskChange_STEP_UNSPECIFIED
+}
+
+func (x *DataDiskChange) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *DataDiskChange) GetWas() uint64 {
+	if x != nil {
+		return x.Was
+	}
+	return 0
+}
+
+func (x *DataDiskChange) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *DataDiskChange) GetUntrusted() bool {
+	if x != nil {
+		return x.Untrusted
+	}
+	return false
+}
+
+func (x *DataDiskChange) GetNew() bool {
+	if x != nil {
+		return x.New
+	}
+	return false
+}
+
 // DataRevision is file.Revision.
 type DataRevision struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3047,7 +3354,7 @@ type DataRevision struct {
 
 func (x *DataRevision) Reset() {
 	*x = DataRevision{}
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3059,7 +3366,7 @@ func (x *DataRevision) String() string {
 func (*DataRevision) ProtoMessage() {}
 
 func (x *DataRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3072,7 +3379,7 @@ func (x *DataRevision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRevision.ProtoReflect.Descriptor instead.
 func (*DataRevision) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{29}
+	return file_data_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DataRevision) GetVersion() uint64 {
@@ -3100,7 +3407,7 @@ type DataTimes struct {
 
 func (x *DataTimes) Reset() {
 	*x = DataTimes{}
-	mi := &file_data_proto_msgTypes[30]
+	mi := &file_data_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3112,7 +3419,7 @@ func (x *DataTimes) String() string {
 func (*DataTimes) ProtoMessage() {}
 
 func (x *DataTimes) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[30]
+	mi := &file_data_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3125,7 +3432,7 @@ func (x *DataTimes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataTimes.ProtoReflect.Descriptor instead.
 func (*DataTimes) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{30}
+	return file_data_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DataTimes) GetAtime() int64 {
@@ -3155,7 +3462,7 @@ type DataCompact struct {
 
 func (x *DataCompact) Reset() {
 	*x = DataCompact{}
-	mi := &file_data_proto_msgTypes[31]
+	mi := &file_data_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3167,7 +3474,7 @@ func (x *DataCompact) String() string {
 func (*DataCompact) ProtoMessage() {}
 
 func (x *DataCompact) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[31]
+	mi := &file_data_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3180,7 +3487,7 @@ func (x *DataCompact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCompact.ProtoReflect.Descriptor instead.
 func (*DataCompact) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{31}
+	return file_data_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DataCompact) GetIno() uint64 {
@@ -3224,7 +3531,7 @@ type DataAppend struct {
 
 func (x *DataAppend) Reset() {
 	*x = DataAppend{}
-	mi := &file_data_proto_msgTypes[32]
+	mi := &file_data_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3236,7 +3543,7 @@ func (x *DataAppend) String() string {
 func (*DataAppend) ProtoMessage() {}
 
 func (x *DataAppend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[32]
+	mi := &file_data_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3249,7 +3556,7 @@ func (x *DataAppend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppend.ProtoReflect.Descriptor instead.
 func (*DataAppend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{32}
+	return file_data_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DataAppend) GetIno() uint64 {
@@ -3299,7 +3606,7 @@ type DataSetXattr struct {
 
 func (x *DataSetXattr) Reset() {
 	*x = DataSetXattr{}
-	mi := &file_data_proto_msgTypes[33]
+	mi := &file_data_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3311,7 +3618,7 @@ func (x *DataSetXattr) String() string {
 func (*DataSetXattr) ProtoMessage() {}
 
 func (x *DataSetXattr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[33]
+	mi := &file_data_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3324,7 +3631,7 @@ func (x *DataSetXattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetXattr.ProtoReflect.Descriptor instead.
 func (*DataSetXattr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{33}
+	return file_data_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DataSetXattr) GetIno() uint64 {
@@ -3365,7 +3672,7 @@ type DataRemoveXattr struct {
 
 func (x *DataRemoveXattr) Reset() {
 	*x = DataRemoveXattr{}
-	mi := &file_data_proto_msgTypes[34]
+	mi := &file_data_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3377,7 +3684,7 @@ func (x *DataRemoveXattr) String() string {
 func (*DataRemoveXattr) ProtoMessage() {}
 
 func (x *DataRemoveXattr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[34]
+	mi := &file_data_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3390,7 +3697,7 @@ func (x *DataRemoveXattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoveXattr.ProtoReflect.Descriptor instead.
 func (*DataRemoveXattr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{34}
+	return file_data_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DataRemoveXattr) GetIno() uint64 {
@@ -3417,7 +3724,7 @@ type DataPurge struct {
 
 func (x *DataPurge) Reset() {
 	*x = DataPurge{}
-	mi := &file_data_proto_msgTypes[35]
+	mi := &file_data_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3429,7 +3736,7 @@ func (x *DataPurge) String() string {
 func (*DataPurge) ProtoMessage() {}
 
 func (x *DataPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[35]
+	mi := &file_data_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3442,7 +3749,7 @@ func (x *DataPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPurge.ProtoReflect.Descriptor instead.
 func (*DataPurge) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{35}
+	return file_data_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DataPurge) GetInos() []uint64 {
@@ -3470,7 +3777,7 @@ type DataRepair struct {
 
 func (x *DataRepair) Reset() {
 	*x = DataRepair{}
-	mi := &file_data_proto_msgTypes[36]
+	mi := &file_data_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3482,7 +3789,7 @@ func (x *DataRepair) String() string {
 func (*DataRepair) ProtoMessage() {}
 
 func (x *DataRepair) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[36]
+	mi := &file_data_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3495,7 +3802,7 @@ func (x *DataRepair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRepair.ProtoReflect.Descriptor instead.
 func (*DataRepair) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{36}
+	return file_data_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DataRepair) GetIno() uint64 {
@@ -3557,7 +3864,7 @@ type DataForget struct {
 
 func (x *DataForget) Reset() {
 	*x = DataForget{}
-	mi := &file_data_proto_msgTypes[37]
+	mi := &file_data_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3569,7 +3876,7 @@ func (x *DataForget) String() string {
 func (*DataForget) ProtoMessage() {}
 
 func (x *DataForget) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[37]
+	mi := &file_data_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3582,7 +3889,7 @@ func (x *DataForget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataForget.ProtoReflect.Descriptor instead.
 func (*DataForget) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{37}
+	return file_data_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DataForget) GetBlocks() []*DataGarbage {
@@ -3602,7 +3909,7 @@ type DataGarbage struct {
 
 func (x *DataGarbage) Reset() {
 	*x = DataGarbage{}
-	mi := &file_data_proto_msgTypes[38]
+	mi := &file_data_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3614,7 +3921,7 @@ func (x *DataGarbage) String() string {
 func (*DataGarbage) ProtoMessage() {}
 
 func (x *DataGarbage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[38]
+	mi := &file_data_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3627,7 +3934,7 @@ func (x *DataGarbage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataGarbage.ProtoReflect.Descriptor instead.
 func (*DataGarbage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{38}
+	return file_data_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DataGarbage) GetNode() uint64 {
@@ -3656,7 +3963,7 @@ type DataRelocate struct {
 
 func (x *DataRelocate) Reset() {
 	*x = DataRelocate{}
-	mi := &file_data_proto_msgTypes[39]
+	mi := &file_data_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3668,7 +3975,7 @@ func (x *DataRelocate) String() string {
 func (*DataRelocate) ProtoMessage() {}
 
 func (x *DataRelocate) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[39]
+	mi := &file_data_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3681,7 +3988,7 @@ func (x *DataRelocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRelocate.ProtoReflect.Descriptor instead.
 func (*DataRelocate) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{39}
+	return file_data_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DataRelocate) GetMoves() []*DataMove {
@@ -3710,7 +4017,7 @@ type DataMove struct {
 
 func (x *DataMove) Reset() {
 	*x = DataMove{}
-	mi := &file_data_proto_msgTypes[40]
+	mi := &file_data_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3722,7 +4029,7 @@ func (x *DataMove) String() string {
 func (*DataMove) ProtoMessage() {}
 
 func (x *DataMove) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[40]
+	mi := &file_data_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3735,7 +4042,7 @@ func (x *DataMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMove.ProtoReflect.Descriptor instead.
 func (*DataMove) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{40}
+	return file_data_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DataMove) GetBlock() []byte {
@@ -3783,7 +4090,7 @@ type DataClone struct {
 
 func (x *DataClone) Reset() {
 	*x = DataClone{}
-	mi := &file_data_proto_msgTypes[41]
+	mi := &file_data_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3795,7 +4102,7 @@ func (x *DataClone) String() string {
 func (*DataClone) ProtoMessage() {}
 
 func (x *DataClone) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[41]
+	mi := &file_data_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3808,7 +4115,7 @@ func (x *DataClone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataClone.ProtoReflect.Descriptor instead.
 func (*DataClone) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{41}
+	return file_data_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DataClone) GetFrom() uint64 {
@@ -3874,7 +4181,7 @@ type DataCloneTree struct {
 
 func (x *DataCloneTree) Reset() {
 	*x = DataCloneTree{}
-	mi := &file_data_proto_msgTypes[42]
+	mi := &file_data_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3886,7 +4193,7 @@ func (x *DataCloneTree) String() string {
 func (*DataCloneTree) ProtoMessage() {}
 
 func (x *DataCloneTree) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[42]
+	mi := &file_data_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3899,7 +4206,7 @@ func (x *DataCloneTree) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneTree.ProtoReflect.Descriptor instead.
 func (*DataCloneTree) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{42}
+	return file_data_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DataCloneTree) GetStep() DataCloneTree_Step {
@@ -3952,7 +4259,7 @@ type DataCloneEntry struct {
 
 func (x *DataCloneEntry) Reset() {
 	*x = DataCloneEntry{}
-	mi := &file_data_proto_msgTypes[43]
+	mi := &file_data_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3964,7 +4271,7 @@ func (x *DataCloneEntry) String() string {
 func (*DataCloneEntry) ProtoMessage() {}
 
 func (x *DataCloneEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[43]
+	mi := &file_data_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3977,7 +4284,7 @@ func (x *DataCloneEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneEntry.ProtoReflect.Descriptor instead.
 func (*DataCloneEntry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{43}
+	return file_data_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DataCloneEntry) GetFrom() uint64 {
@@ -4026,7 +4333,7 @@ type DataCloneCursor struct {
 
 func (x *DataCloneCursor) Reset() {
 	*x = DataCloneCursor{}
-	mi := &file_data_proto_msgTypes[44]
+	mi := &file_data_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4038,7 +4345,7 @@ func (x *DataCloneCursor) String() string {
 func (*DataCloneCursor) ProtoMessage() {}
 
 func (x *DataCloneCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[44]
+	mi := &file_data_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4051,7 +4358,7 @@ func (x *DataCloneCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneCursor.ProtoReflect.Descriptor instead.
 func (*DataCloneCursor) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{44}
+	return file_data_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DataCloneCursor) GetSnapshot() uint64 {
@@ -4077,7 +4384,7 @@ type DataLockEpoch struct {
 
 func (x *DataLockEpoch) Reset() {
 	*x = DataLockEpoch{}
-	mi := &file_data_proto_msgTypes[45]
+	mi := &file_data_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4089,7 +4396,7 @@ func (x *DataLockEpoch) String() string {
 func (*DataLockEpoch) ProtoMessage() {}
 
 func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[45]
+	mi := &file_data_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4102,7 +4409,7 @@ func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockEpoch.ProtoReflect.Descriptor instead.
 func (*DataLockEpoch) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{45}
+	return file_data_proto_rawDescGZIP(), []int{48}
 }
 
 // DataLockSession registers a mount's session, or drops it.
@@ -4121,7 +4428,7 @@ type DataLockSession struct {
 
 func (x *DataLockSession) Reset() {
 	*x = DataLockSession{}
-	mi := &file_data_proto_msgTypes[46]
+	mi := &file_data_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4133,7 +4440,7 @@ func (x *DataLockSession) String() string {
 func (*DataLockSession) ProtoMessage() {}
 
 func (x *DataLockSession) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[46]
+	mi := &file_data_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4146,7 +4453,7 @@ func (x *DataLockSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockSession.ProtoReflect.Descriptor instead.
 func (*DataLockSession) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{46}
+	return file_data_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DataLockSession) GetSession() uint64 {
@@ -4207,7 +4514,7 @@ type DataHeldLock struct {
 
 func (x *DataHeldLock) Reset() {
 	*x = DataHeldLock{}
-	mi := &file_data_proto_msgTypes[47]
+	mi := &file_data_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4219,7 +4526,7 @@ func (x *DataHeldLock) String() string {
 func (*DataHeldLock) ProtoMessage() {}
 
 func (x *DataHeldLock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[47]
+	mi := &file_data_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4232,7 +4539,7 @@ func (x *DataHeldLock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldLock.ProtoReflect.Descriptor instead.
 func (*DataHeldLock) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{47}
+	return file_data_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DataHeldLock) GetIno() uint64 {
@@ -4298,7 +4605,7 @@ type DataSpread struct {
 
 func (x *DataSpread) Reset() {
 	*x = DataSpread{}
-	mi := &file_data_proto_msgTypes[48]
+	mi := &file_data_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4310,7 +4617,7 @@ func (x *DataSpread) String() string {
 func (*DataSpread) ProtoMessage() {}
 
 func (x *DataSpread) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[48]
+	mi := &file_data_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4323,7 +4630,7 @@ func (x *DataSpread) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpread.ProtoReflect.Descriptor instead.
 func (*DataSpread) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{48}
+	return file_data_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DataSpread) GetNumber() uint32 {
@@ -4372,7 +4679,7 @@ type DataPlanner struct {
 
 func (x *DataPlanner) Reset() {
 	*x = DataPlanner{}
-	mi := &file_data_proto_msgTypes[49]
+	mi := &file_data_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4384,7 +4691,7 @@ func (x *DataPlanner) String() string {
 func (*DataPlanner) ProtoMessage() {}
 
 func (x *DataPlanner) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[49]
+	mi := &file_data_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4397,7 +4704,7 @@ func (x *DataPlanner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlanner.ProtoReflect.Descriptor instead.
 func (*DataPlanner) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{49}
+	return file_data_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DataPlanner) GetOff() bool {
@@ -4430,7 +4737,7 @@ type DataLend struct {
 
 func (x *DataLend) Reset() {
 	*x = DataLend{}
-	mi := &file_data_proto_msgTypes[50]
+	mi := &file_data_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4442,7 +4749,7 @@ func (x *DataLend) String() string {
 func (*DataLend) ProtoMessage() {}
 
 func (x *DataLend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[50]
+	mi := &file_data_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4455,7 +4762,7 @@ func (x *DataLend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLend.ProtoReflect.Descriptor instead.
 func (*DataLend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{50}
+	return file_data_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DataLend) GetId() uint64 {
@@ -4524,7 +4831,7 @@ type DataLoan struct {
 
 func (x *DataLoan) Reset() {
 	*x = DataLoan{}
-	mi := &file_data_proto_msgTypes[51]
+	mi := &file_data_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4536,7 +4843,7 @@ func (x *DataLoan) String() string {
 func (*DataLoan) ProtoMessage() {}
 
 func (x *DataLoan) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[51]
+	mi := &file_data_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4549,7 +4856,7 @@ func (x *DataLoan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLoan.ProtoReflect.Descriptor instead.
 func (*DataLoan) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{51}
+	return file_data_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DataLoan) GetId() uint64 {
@@ -4619,7 +4926,7 @@ type DataRow struct {
 
 func (x *DataRow) Reset() {
 	*x = DataRow{}
-	mi := &file_data_proto_msgTypes[52]
+	mi := &file_data_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4631,7 +4938,7 @@ func (x *DataRow) String() string {
 func (*DataRow) ProtoMessage() {}
 
 func (x *DataRow) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[52]
+	mi := &file_data_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4644,7 +4951,7 @@ func (x *DataRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRow.ProtoReflect.Descriptor instead.
 func (*DataRow) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{52}
+	return file_data_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DataRow) GetKey() []byte {
@@ -4681,7 +4988,7 @@ type DataSettle struct {
 
 func (x *DataSettle) Reset() {
 	*x = DataSettle{}
-	mi := &file_data_proto_msgTypes[53]
+	mi := &file_data_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4693,7 +5000,7 @@ func (x *DataSettle) String() string {
 func (*DataSettle) ProtoMessage() {}
 
 func (x *DataSettle) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[53]
+	mi := &file_data_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4706,7 +5013,7 @@ func (x *DataSettle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettle.ProtoReflect.Descriptor instead.
 func (*DataSettle) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{53}
+	return file_data_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DataSettle) GetId() uint64 {
@@ -4748,7 +5055,7 @@ type DataRecall struct {
 
 func (x *DataRecall) Reset() {
 	*x = DataRecall{}
-	mi := &file_data_proto_msgTypes[54]
+	mi := &file_data_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4760,7 +5067,7 @@ func (x *DataRecall) String() string {
 func (*DataRecall) ProtoMessage() {}
 
 func (x *DataRecall) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[54]
+	mi := &file_data_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4773,7 +5080,7 @@ func (x *DataRecall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRecall.ProtoReflect.Descriptor instead.
 func (*DataRecall) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{54}
+	return file_data_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DataRecall) GetId() uint64 {
@@ -4800,7 +5107,7 @@ type DataSettled struct {
 
 func (x *DataSettled) Reset() {
 	*x = DataSettled{}
-	mi := &file_data_proto_msgTypes[55]
+	mi := &file_data_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4812,7 +5119,7 @@ func (x *DataSettled) String() string {
 func (*DataSettled) ProtoMessage() {}
 
 func (x *DataSettled) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[55]
+	mi := &file_data_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4825,7 +5132,7 @@ func (x *DataSettled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettled.ProtoReflect.Descriptor instead.
 func (*DataSettled) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{55}
+	return file_data_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DataSettled) GetIds() []uint64 {
@@ -4853,7 +5160,7 @@ type DataShare struct {
 
 func (x *DataShare) Reset() {
 	*x = DataShare{}
-	mi := &file_data_proto_msgTypes[56]
+	mi := &file_data_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4865,7 +5172,7 @@ func (x *DataShare) String() string {
 func (*DataShare) ProtoMessage() {}
 
 func (x *DataShare) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[56]
+	mi := &file_data_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4878,7 +5185,7 @@ func (x *DataShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataShare.ProtoReflect.Descriptor instead.
 func (*DataShare) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{56}
+	return file_data_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DataShare) GetNumber() uint32 {
@@ -4956,7 +5263,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_proto_msgTypes[57]
+	mi := &file_data_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4968,7 +5275,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[57]
+	mi := &file_data_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4981,7 +5288,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{57}
+	return file_data_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DataPlace) GetSlot() uint32 {
@@ -5018,7 +5325,7 @@ type DataLeave struct {
 
 func (x *DataLeave) Reset() {
 	*x = DataLeave{}
-	mi := &file_data_proto_msgTypes[58]
+	mi := &file_data_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5030,7 +5337,7 @@ func (x *DataLeave) String() string {
 func (*DataLeave) ProtoMessage() {}
 
 func (x *DataLeave) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[58]
+	mi := &file_data_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5043,7 +5350,7 @@ func (x *DataLeave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLeave.ProtoReflect.Descriptor instead.
 func (*DataLeave) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{58}
+	return file_data_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DataLeave) GetStep() DataLeave_Step {
@@ -5092,7 +5399,7 @@ type DataArrive struct {
 
 func (x *DataArrive) Reset() {
 	*x = DataArrive{}
-	mi := &file_data_proto_msgTypes[59]
+	mi := &file_data_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5104,7 +5411,7 @@ func (x *DataArrive) String() string {
 func (*DataArrive) ProtoMessage() {}
 
 func (x *DataArrive) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[59]
+	mi := &file_data_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5117,7 +5424,7 @@ func (x *DataArrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataArrive.ProtoReflect.Descriptor instead.
 func (*DataArrive) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{59}
+	return file_data_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DataArrive) GetStep() DataArrive_Step {
@@ -5195,7 +5502,7 @@ type DataSplit struct {
 
 func (x *DataSplit) Reset() {
 	*x = DataSplit{}
-	mi := &file_data_proto_msgTypes[60]
+	mi := &file_data_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5207,7 +5514,7 @@ func (x *DataSplit) String() string {
 func (*DataSplit) ProtoMessage() {}
 
 func (x *DataSplit) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[60]
+	mi := &file_data_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5220,7 +5527,7 @@ func (x *DataSplit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSplit.ProtoReflect.Descriptor instead.
 func (*DataSplit) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{60}
+	return file_data_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DataSplit) GetSlot() uint32 {
@@ -5254,7 +5561,7 @@ type DataFence struct {
 
 func (x *DataFence) Reset() {
 	*x = DataFence{}
-	mi := &file_data_proto_msgTypes[61]
+	mi := &file_data_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5266,7 +5573,7 @@ func (x *DataFence) String() string {
 func (*DataFence) ProtoMessage() {}
 
 func (x *DataFence) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[61]
+	mi := &file_data_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5279,7 +5586,7 @@ func (x *DataFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFence.ProtoReflect.Descriptor instead.
 func (*DataFence) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{61}
+	return file_data_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DataFence) GetLock() string {
@@ -5324,7 +5631,7 @@ type DataResult struct {
 
 func (x *DataResult) Reset() {
 	*x = DataResult{}
-	mi := &file_data_proto_msgTypes[62]
+	mi := &file_data_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5336,7 +5643,7 @@ func (x *DataResult) String() string {
 func (*DataResult) ProtoMessage() {}
 
 func (x *DataResult) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[62]
+	mi := &file_data_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5349,7 +5656,7 @@ func (x *DataResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataResult.ProtoReflect.Descriptor instead.
 func (*DataResult) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{62}
+	return file_data_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DataResult) GetInode() *DataInode {
@@ -5534,13 +5841,14 @@ type DataInode struct {
 	QuotaFilesLocked  bool              `protobuf:"varint,74,opt,name=quota_files_locked,json=quotaFilesLocked,proto3" json:"quota_files_locked,omitempty"`
 	ImageUid          uint32            `protobuf:"varint,80,opt,name=image_uid,json=imageUid,proto3" json:"image_uid,omitempty"` // format 0.13: file.ImageOwner
 	ImageGid          uint32            `protobuf:"varint,81,opt,name=image_gid,json=imageGid,proto3" json:"image_gid,omitempty"`
+	Disk              *DataDisk         `protobuf:"bytes,82,opt,name=disk,proto3" json:"disk,omitempty"` // format 0.14: the file is the image of a disk
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
 
 func (x *DataInode) Reset() {
 	*x = DataInode{}
-	mi := &file_data_proto_msgTypes[63]
+	mi := &file_data_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5552,7 +5860,7 @@ func (x *DataInode) String() string {
 func (*DataInode) ProtoMessage() {}
 
 func (x *DataInode) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[63]
+	mi := &file_data_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5565,7 +5873,7 @@ func (x *DataInode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataInode.ProtoReflect.Descriptor instead.
 func (*DataInode) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{63}
+	return file_data_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DataInode) GetIno() uint64 {
@@ -5883,6 +6191,13 @@ func (x *DataInode) GetImageGid() uint32 {
 	return 0
 }
 
+func (x *DataInode) GetDisk() *DataDisk {
+	if x != nil {
+		return x.Disk
+	}
+	return nil
+}
+
 type DataDentry struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Ino    uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
@@ -5897,7 +6212,7 @@ type DataDentry struct {
 
 func (x *DataDentry) Reset() {
 	*x = DataDentry{}
-	mi := &file_data_proto_msgTypes[64]
+	mi := &file_data_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5909,7 +6224,7 @@ func (x *DataDentry) String() string {
 func (*DataDentry) ProtoMessage() {}
 
 func (x *DataDentry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[64]
+	mi := &file_data_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5922,7 +6237,7 @@ func (x *DataDentry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDentry.ProtoReflect.Descriptor instead.
 func (*DataDentry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{64}
+	return file_data_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DataDentry) GetIno() uint64 {
@@ -5971,7 +6286,7 @@ type DataQuotaNames struct {
 
 func (x *DataQuotaNames) Reset() {
 	*x = DataQuotaNames{}
-	mi := &file_data_proto_msgTypes[65]
+	mi := &file_data_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5983,7 +6298,7 @@ func (x *DataQuotaNames) String() string {
 func (*DataQuotaNames) ProtoMessage() {}
 
 func (x *DataQuotaNames) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[65]
+	mi := &file_data_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5996,7 +6311,7 @@ func (x *DataQuotaNames) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataQuotaNames.ProtoReflect.Descriptor instead.
 func (*DataQuotaNames) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{65}
+	return file_data_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DataQuotaNames) GetDir() uint64 {
@@ -6030,7 +6345,7 @@ type DataQuotaCount struct {
 
 func (x *DataQuotaCount) Reset() {
 	*x = DataQuotaCount{}
-	mi := &file_data_proto_msgTypes[66]
+	mi := &file_data_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6042,7 +6357,7 @@ func (x *DataQuotaCount) String() string {
 func (*DataQuotaCount) ProtoMessage() {}
 
 func (x *DataQuotaCount) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[66]
+	mi := &file_data_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6055,7 +6370,7 @@ func (x *DataQuotaCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataQuotaCount.ProtoReflect.Descriptor instead.
 func (*DataQuotaCount) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{66}
+	return file_data_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DataQuotaCount) GetFiles() int64 {
@@ -6119,7 +6434,7 @@ type DataQuotaRepair struct {
 
 func (x *DataQuotaRepair) Reset() {
 	*x = DataQuotaRepair{}
-	mi := &file_data_proto_msgTypes[67]
+	mi := &file_data_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6131,7 +6446,7 @@ func (x *DataQuotaRepair) String() string {
 func (*DataQuotaRepair) ProtoMessage() {}
 
 func (x *DataQuotaRepair) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[67]
+	mi := &file_data_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6144,7 +6459,7 @@ func (x *DataQuotaRepair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataQuotaRepair.ProtoReflect.Descriptor instead.
 func (*DataQuotaRepair) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{67}
+	return file_data_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DataQuotaRepair) GetSlot() uint32 {
@@ -6183,7 +6498,7 @@ type DataRemoval struct {
 
 func (x *DataRemoval) Reset() {
 	*x = DataRemoval{}
-	mi := &file_data_proto_msgTypes[68]
+	mi := &file_data_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6195,7 +6510,7 @@ func (x *DataRemoval) String() string {
 func (*DataRemoval) ProtoMessage() {}
 
 func (x *DataRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[68]
+	mi := &file_data_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6208,7 +6523,7 @@ func (x *DataRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoval.ProtoReflect.Descriptor instead.
 func (*DataRemoval) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{68}
+	return file_data_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DataRemoval) GetCaller() *DataCaller {
@@ -6266,7 +6581,7 @@ type DataExtent struct {
 
 func (x *DataExtent) Reset() {
 	*x = DataExtent{}
-	mi := &file_data_proto_msgTypes[69]
+	mi := &file_data_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6278,7 +6593,7 @@ func (x *DataExtent) String() string {
 func (*DataExtent) ProtoMessage() {}
 
 func (x *DataExtent) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[69]
+	mi := &file_data_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6291,7 +6606,7 @@ func (x *DataExtent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataExtent.ProtoReflect.Descriptor instead.
 func (*DataExtent) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{69}
+	return file_data_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DataExtent) GetLen() int64 {
@@ -6341,7 +6656,7 @@ type DataBlock struct {
 
 func (x *DataBlock) Reset() {
 	*x = DataBlock{}
-	mi := &file_data_proto_msgTypes[70]
+	mi := &file_data_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6353,7 +6668,7 @@ func (x *DataBlock) String() string {
 func (*DataBlock) ProtoMessage() {}
 
 func (x *DataBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[70]
+	mi := &file_data_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6366,7 +6681,7 @@ func (x *DataBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBlock.ProtoReflect.Descriptor instead.
 func (*DataBlock) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{70}
+	return file_data_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DataBlock) GetRefs() uint32 {
@@ -6407,7 +6722,7 @@ type DataLocks struct {
 
 func (x *DataLocks) Reset() {
 	*x = DataLocks{}
-	mi := &file_data_proto_msgTypes[71]
+	mi := &file_data_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6419,7 +6734,7 @@ func (x *DataLocks) String() string {
 func (*DataLocks) ProtoMessage() {}
 
 func (x *DataLocks) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[71]
+	mi := &file_data_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6432,7 +6747,7 @@ func (x *DataLocks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocks.ProtoReflect.Descriptor instead.
 func (*DataLocks) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{71}
+	return file_data_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DataLocks) GetEpoch() uint64 {
@@ -6453,7 +6768,7 @@ type DataUsage struct {
 
 func (x *DataUsage) Reset() {
 	*x = DataUsage{}
-	mi := &file_data_proto_msgTypes[72]
+	mi := &file_data_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6465,7 +6780,7 @@ func (x *DataUsage) String() string {
 func (*DataUsage) ProtoMessage() {}
 
 func (x *DataUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[72]
+	mi := &file_data_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6478,7 +6793,7 @@ func (x *DataUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUsage.ProtoReflect.Descriptor instead.
 func (*DataUsage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{72}
+	return file_data_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DataUsage) GetInodes() int64 {
@@ -6512,7 +6827,7 @@ type DataRaiseFences struct {
 
 func (x *DataRaiseFences) Reset() {
 	*x = DataRaiseFences{}
-	mi := &file_data_proto_msgTypes[73]
+	mi := &file_data_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6524,7 +6839,7 @@ func (x *DataRaiseFences) String() string {
 func (*DataRaiseFences) ProtoMessage() {}
 
 func (x *DataRaiseFences) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[73]
+	mi := &file_data_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6537,7 +6852,7 @@ func (x *DataRaiseFences) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRaiseFences.ProtoReflect.Descriptor instead.
 func (*DataRaiseFences) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{73}
+	return file_data_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DataRaiseFences) GetFences() []*DataFence {
@@ -6552,7 +6867,7 @@ var File_data_proto protoreflect.FileDescriptor
 const file_data_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"data.proto\x12\rdc.command.v1\x1a\x12data_catalog.proto\"\xb9\x14\n" +
+	"data.proto\x12\rdc.command.v1\x1a\x12data_catalog.proto\"\xee\x14\n" +
 	"\vDataCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x121\n" +
 	"\x06caller\x18\x02 \x01(\v2\x19.dc.command.v1.DataCallerR\x06caller\x12\x10\n" +
@@ -6610,7 +6925,8 @@ const file_data_proto_rawDesc = "" +
 	"undelegate\x12:\n" +
 	"\ttrash_use\x18A \x01(\v2\x1b.dc.command.v1.DataTrashUseH\x00R\btrashUse\x12C\n" +
 	"\fraise_fences\x18B \x01(\v2\x1e.dc.command.v1.DataRaiseFencesH\x00R\vraiseFences\x120\n" +
-	"\x05split\x18M \x01(\v2\x18.dc.command.v1.DataSplitH\x00R\x05splitB\x04\n" +
+	"\x05split\x18M \x01(\v2\x18.dc.command.v1.DataSplitH\x00R\x05split\x123\n" +
+	"\x04disk\x18N \x01(\v2\x1d.dc.command.v1.DataDiskChangeH\x00R\x04diskB\x04\n" +
 	"\x02op\"\xda\x02\n" +
 	"\fDataSettings\x12!\n" +
 	"\twriteback\x18\x01 \x01(\bH\x00R\twriteback\x88\x01\x01\x12\x1f\n" +
@@ -6677,7 +6993,7 @@ const file_data_proto_rawDesc = "" +
 	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x16\n" +
 	"\x06groups\x18\x03 \x03(\rR\x06groups\x12\x1f\n" +
 	"\vtrash_entry\x18< \x01(\x04R\n" +
-	"trashEntry\"\xb3\x03\n" +
+	"trashEntry\"\xc7\x03\n" +
 	"\bDataMake\x12\x16\n" +
 	"\x06parent\x18\x01 \x01(\x04R\x06parent\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x12\n" +
@@ -6694,7 +7010,8 @@ const file_data_proto_rawDesc = "" +
 	"\x03seq\x18\f \x01(\x04R\x03seq\x12+\n" +
 	"\x04fill\x18\r \x01(\v2\x17.dc.command.v1.DataFillR\x04fill\x12\x1b\n" +
 	"\timage_uid\x18\x0e \x01(\rR\bimageUid\x12\x1b\n" +
-	"\timage_gid\x18\x0f \x01(\rR\bimageGidB\f\n" +
+	"\timage_gid\x18\x0f \x01(\rR\bimageGid\x12\x12\n" +
+	"\x04disk\x18\x10 \x01(\bR\x04diskB\f\n" +
 	"\n" +
 	"_full_modeB\a\n" +
 	"\x05_slot\"t\n" +
@@ -6787,7 +7104,7 @@ const file_data_proto_rawDesc = "" +
 	"\x03len\x18\x02 \x01(\x03R\x03len\x12\x14\n" +
 	"\x05block\x18\x03 \x01(\fR\x05block\x12\x1b\n" +
 	"\tblock_off\x18\x04 \x01(\x03R\bblockOff\x12\x16\n" +
-	"\x06inline\x18\x05 \x01(\fR\x06inline\"\xab\x03\n" +
+	"\x06inline\x18\x05 \x01(\fR\x06inline\"\xde\x03\n" +
 	"\n" +
 	"DataCommit\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x123\n" +
@@ -6804,7 +7121,31 @@ const file_data_proto_rawDesc = "" +
 	"\x05times\x18\n" +
 	" \x01(\v2\x18.dc.command.v1.DataTimesR\x05times\x12>\n" +
 	"\fif_unchanged\x18\v \x01(\v2\x1b.dc.command.v1.DataRevisionR\vifUnchanged\x12\x1b\n" +
-	"\tkeep_size\x18\f \x01(\bR\bkeepSize\">\n" +
+	"\tkeep_size\x18\f \x01(\bR\bkeepSize\x121\n" +
+	"\x04disk\x18\r \x01(\v2\x1d.dc.command.v1.DataDiskWriterR\x04disk\"d\n" +
+	"\bDataDisk\x12\x10\n" +
+	"\x03new\x18\x01 \x01(\bR\x03new\x12\x1c\n" +
+	"\tuntrusted\x18\x02 \x01(\bR\tuntrusted\x12\x12\n" +
+	"\x04node\x18\x03 \x01(\x04R\x04node\x12\x14\n" +
+	"\x05token\x18\x04 \x01(\x04R\x05token\"f\n" +
+	"\x0eDataDiskWriter\x12\x14\n" +
+	"\x05token\x18\x01 \x01(\x04R\x05token\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x16\n" +
+	"\x06worker\x18\x03 \x01(\bR\x06worker\x12\x12\n" +
+	"\x04made\x18\x04 \x01(\bR\x04made\"\x81\x02\n" +
+	"\x0eDataDiskChange\x126\n" +
+	"\x04step\x18\x01 \x01(\x0e2\".dc.command.v1.DataDiskChange.StepR\x04step\x12\x10\n" +
+	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x10\n" +
+	"\x03was\x18\x03 \x01(\x04R\x03was\x12\x12\n" +
+	"\x04node\x18\x04 \x01(\x04R\x04node\x12\x1c\n" +
+	"\tuntrusted\x18\x05 \x01(\bR\tuntrusted\x12\x10\n" +
+	"\x03new\x18\x06 \x01(\bR\x03new\"O\n" +
+	"\x04Step\x12\x14\n" +
+	"\x10STEP_UNSPECIFIED\x10\x00\x12\x0f\n" +
+	"\vSTEP_ATTACH\x10\x01\x12\x0e\n" +
+	"\n" +
+	"STEP_TRUST\x10\x02\x12\x10\n" +
+	"\fSTEP_RESTORE\x10\x03\">\n" +
 	"\fDataRevision\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x14\n" +
 	"\x05ctime\x18\x02 \x01(\x10R\x05ctime\"F\n" +
@@ -7024,7 +7365,7 @@ const file_data_proto_rawDesc = "" +
 	"\tdelegated\x18\x1d \x03(\x04R\tdelegated\x12\x18\n" +
 	"\afailure\x18\x1e \x01(\tR\afailure\x12\x16\n" +
 	"\x06groups\x18\x1f \x01(\rR\x06groups\x12.\n" +
-	"\x05split\x18  \x01(\v2\x18.dc.command.v1.DataSplitR\x05split\"\x90\v\n" +
+	"\x05split\x18  \x01(\v2\x18.dc.command.v1.DataSplitR\x05split\"\xbd\v\n" +
 	"\tDataInode\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x14\n" +
@@ -7084,7 +7425,8 @@ const file_data_proto_rawDesc = "" +
 	"\x12quota_bytes_locked\x18I \x01(\bR\x10quotaBytesLocked\x12,\n" +
 	"\x12quota_files_locked\x18J \x01(\bR\x10quotaFilesLocked\x12\x1b\n" +
 	"\timage_uid\x18P \x01(\rR\bimageUid\x12\x1b\n" +
-	"\timage_gid\x18Q \x01(\rR\bimageGidB\t\n" +
+	"\timage_gid\x18Q \x01(\rR\bimageGid\x12+\n" +
+	"\x04disk\x18R \x01(\v2\x17.dc.command.v1.DataDiskR\x04diskB\t\n" +
 	"\a_cloner\"\x99\x01\n" +
 	"\n" +
 	"DataDentry\x12\x10\n" +
@@ -7150,192 +7492,200 @@ func file_data_proto_rawDescGZIP() []byte {
 	return file_data_proto_rawDescData
 }
 
-var file_data_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 74)
+var file_data_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 77)
 var file_data_proto_goTypes = []any{
-	(DataCloneTree_Step)(0),      // 0: dc.command.v1.DataCloneTree.Step
-	(DataLeave_Step)(0),          // 1: dc.command.v1.DataLeave.Step
-	(DataArrive_Step)(0),         // 2: dc.command.v1.DataArrive.Step
-	(*DataCommand)(nil),          // 3: dc.command.v1.DataCommand
-	(*DataSettings)(nil),         // 4: dc.command.v1.DataSettings
-	(*DataConfigure)(nil),        // 5: dc.command.v1.DataConfigure
-	(*DataLayout)(nil),           // 6: dc.command.v1.DataLayout
-	(*DataRelayout)(nil),         // 7: dc.command.v1.DataRelayout
-	(*DataRelayoutProgress)(nil), // 8: dc.command.v1.DataRelayoutProgress
-	(*DataLayoutRefs)(nil),       // 9: dc.command.v1.DataLayoutRefs
-	(*DataDelegation)(nil),       // 10: dc.command.v1.DataDelegation
-	(*DataDelegations)(nil),      // 11: dc.command.v1.DataDelegations
-	(*DataDelegate)(nil),         // 12: dc.command.v1.DataDelegate
-	(*DataBatch)(nil),            // 13: dc.command.v1.DataBatch
-	(*DataUndelegate)(nil),       // 14: dc.command.v1.DataUndelegate
-	(*DataRows)(nil),             // 15: dc.command.v1.DataRows
-	(*DataCaller)(nil),           // 16: dc.command.v1.DataCaller
-	(*DataMake)(nil),             // 17: dc.command.v1.DataMake
-	(*DataFill)(nil),             // 18: dc.command.v1.DataFill
-	(*DataLink)(nil),             // 19: dc.command.v1.DataLink
-	(*DataUnlink)(nil),           // 20: dc.command.v1.DataUnlink
-	(*DataPrune)(nil),            // 21: dc.command.v1.DataPrune
-	(*DataDiscard)(nil),          // 22: dc.command.v1.DataDiscard
-	(*DataTrashUse)(nil),         // 23: dc.command.v1.DataTrashUse
-	(*DataExpire)(nil),           // 24: dc.command.v1.DataExpire
-	(*DataOpenEntry)(nil),        // 25: dc.command.v1.DataOpenEntry
-	(*DataName)(nil),             // 26: dc.command.v1.DataName
-	(*DataRename)(nil),           // 27: dc.command.v1.DataRename
-	(*DataSetAttr)(nil),          // 28: dc.command.v1.DataSetAttr
-	(*DataLocation)(nil),         // 29: dc.command.v1.DataLocation
-	(*DataPiece)(nil),            // 30: dc.command.v1.DataPiece
-	(*DataCommit)(nil),           // 31: dc.command.v1.DataCommit
-	(*DataRevision)(nil),         // 32: dc.command.v1.DataRevision
-	(*DataTimes)(nil),            // 33: dc.command.v1.DataTimes
-	(*DataCompact)(nil),          // 34: dc.command.v1.DataCompact
-	(*DataAppend)(nil),           // 35: dc.command.v1.DataAppend
-	(*DataSetXattr)(nil),         // 36: dc.command.v1.DataSetXattr
-	(*DataRemoveXattr)(nil),      // 37: dc.command.v1.DataRemoveXattr
-	(*DataPurge)(nil),            // 38: dc.command.v1.DataPurge
-	(*DataRepair)(nil),           // 39: dc.command.v1.DataRepair
-	(*DataForget)(nil),           // 40: dc.command.v1.DataForget
-	(*DataGarbage)(nil),          // 41: dc.command.v1.DataGarbage
-	(*DataRelocate)(nil),         // 42: dc.command.v1.DataRelocate
-	(*DataMove)(nil),             // 43: dc.command.v1.DataMove
-	(*DataClone)(nil),            // 44: dc.command.v1.DataClone
-	(*DataCloneTree)(nil),        // 45: dc.command.v1.DataCloneTree
-	(*DataCloneEntry)(nil),       // 46: dc.command.v1.DataCloneEntry
-	(*DataCloneCursor)(nil),      // 47: dc.command.v1.DataCloneCursor
-	(*DataLockEpoch)(nil),        // 48: dc.command.v1.DataLockEpoch
-	(*DataLockSession)(nil),      // 49: dc.command.v1.DataLockSession
-	(*DataHeldLock)(nil),         // 50: dc.command.v1.DataHeldLock
-	(*DataSpread)(nil),           // 51: dc.command.v1.DataSpread
-	(*DataPlanner)(nil),          // 52: dc.command.v1.DataPlanner
-	(*DataLend)(nil),             // 53: dc.command.v1.DataLend
-	(*DataLoan)(nil),             // 54: dc.command.v1.DataLoan
-	(*DataRow)(nil),              // 55: dc.command.v1.DataRow
-	(*DataSettle)(nil),           // 56: dc.command.v1.DataSettle
-	(*DataRecall)(nil),           // 57: dc.command.v1.DataRecall
-	(*DataSettled)(nil),          // 58: dc.command.v1.DataSettled
-	(*DataShare)(nil),            // 59: dc.command.v1.DataShare
-	(*DataPlace)(nil),            // 60: dc.command.v1.DataPlace
-	(*DataLeave)(nil),            // 61: dc.command.v1.DataLeave
-	(*DataArrive)(nil),           // 62: dc.command.v1.DataArrive
-	(*DataSplit)(nil),            // 63: dc.command.v1.DataSplit
-	(*DataFence)(nil),            // 64: dc.command.v1.DataFence
-	(*DataResult)(nil),           // 65: dc.command.v1.DataResult
-	(*DataInode)(nil),            // 66: dc.command.v1.DataInode
-	(*DataDentry)(nil),           // 67: dc.command.v1.DataDentry
-	(*DataQuotaNames)(nil),       // 68: dc.command.v1.DataQuotaNames
-	(*DataQuotaCount)(nil),       // 69: dc.command.v1.DataQuotaCount
-	(*DataQuotaRepair)(nil),      // 70: dc.command.v1.DataQuotaRepair
-	(*DataRemoval)(nil),          // 71: dc.command.v1.DataRemoval
-	(*DataExtent)(nil),           // 72: dc.command.v1.DataExtent
-	(*DataBlock)(nil),            // 73: dc.command.v1.DataBlock
-	(*DataLocks)(nil),            // 74: dc.command.v1.DataLocks
-	(*DataUsage)(nil),            // 75: dc.command.v1.DataUsage
-	(*DataRaiseFences)(nil),      // 76: dc.command.v1.DataRaiseFences
-	(*DataCatalogStep)(nil),      // 77: dc.command.v1.DataCatalogStep
-	(*DataSnapshotList)(nil),     // 78: dc.command.v1.DataSnapshotList
-	(*DataPin)(nil),              // 79: dc.command.v1.DataPin
-	(*DataDropVersions)(nil),     // 80: dc.command.v1.DataDropVersions
+	(DataDiskChange_Step)(0),     // 0: dc.command.v1.DataDiskChange.Step
+	(DataCloneTree_Step)(0),      // 1: dc.command.v1.DataCloneTree.Step
+	(DataLeave_Step)(0),          // 2: dc.command.v1.DataLeave.Step
+	(DataArrive_Step)(0),         // 3: dc.command.v1.DataArrive.Step
+	(*DataCommand)(nil),          // 4: dc.command.v1.DataCommand
+	(*DataSettings)(nil),         // 5: dc.command.v1.DataSettings
+	(*DataConfigure)(nil),        // 6: dc.command.v1.DataConfigure
+	(*DataLayout)(nil),           // 7: dc.command.v1.DataLayout
+	(*DataRelayout)(nil),         // 8: dc.command.v1.DataRelayout
+	(*DataRelayoutProgress)(nil), // 9: dc.command.v1.DataRelayoutProgress
+	(*DataLayoutRefs)(nil),       // 10: dc.command.v1.DataLayoutRefs
+	(*DataDelegation)(nil),       // 11: dc.command.v1.DataDelegation
+	(*DataDelegations)(nil),      // 12: dc.command.v1.DataDelegations
+	(*DataDelegate)(nil),         // 13: dc.command.v1.DataDelegate
+	(*DataBatch)(nil),            // 14: dc.command.v1.DataBatch
+	(*DataUndelegate)(nil),       // 15: dc.command.v1.DataUndelegate
+	(*DataRows)(nil),             // 16: dc.command.v1.DataRows
+	(*DataCaller)(nil),           // 17: dc.command.v1.DataCaller
+	(*DataMake)(nil),             // 18: dc.command.v1.DataMake
+	(*DataFill)(nil),             // 19: dc.command.v1.DataFill
+	(*DataLink)(nil),             // 20: dc.command.v1.DataLink
+	(*DataUnlink)(nil),           // 21: dc.command.v1.DataUnlink
+	(*DataPrune)(nil),            // 22: dc.command.v1.DataPrune
+	(*DataDiscard)(nil),          // 23: dc.command.v1.DataDiscard
+	(*DataTrashUse)(nil),         // 24: dc.command.v1.DataTrashUse
+	(*DataExpire)(nil),           // 25: dc.command.v1.DataExpire
+	(*DataOpenEntry)(nil),        // 26: dc.command.v1.DataOpenEntry
+	(*DataName)(nil),             // 27: dc.command.v1.DataName
+	(*DataRename)(nil),           // 28: dc.command.v1.DataRename
+	(*DataSetAttr)(nil),          // 29: dc.command.v1.DataSetAttr
+	(*DataLocation)(nil),         // 30: dc.command.v1.DataLocation
+	(*DataPiece)(nil),            // 31: dc.command.v1.DataPiece
+	(*DataCommit)(nil),           // 32: dc.command.v1.DataCommit
+	(*DataDisk)(nil),             // 33: dc.command.v1.DataDisk
+	(*DataDiskWriter)(nil),       // 34: dc.command.v1.DataDiskWriter
+	(*DataDiskChange)(nil),       // 35: dc.command.v1.DataDiskChange
+	(*DataRevision)(nil),         // 36: dc.command.v1.DataRevision
+	(*DataTimes)(nil),            // 37: dc.command.v1.DataTimes
+	(*DataCompact)(nil),          // 38: dc.command.v1.DataCompact
+	(*DataAppend)(nil),           // 39: dc.command.v1.DataAppend
+	(*DataSetXattr)(nil),         // 40: dc.command.v1.DataSetXattr
+	(*DataRemoveXattr)(nil),      // 41: dc.command.v1.DataRemoveXattr
+	(*DataPurge)(nil),            // 42: dc.command.v1.DataPurge
+	(*DataRepair)(nil),           // 43: dc.command.v1.DataRepair
+	(*DataForget)(nil),           // 44: dc.command.v1.DataForget
+	(*DataGarbage)(nil),          // 45: dc.command.v1.DataGarbage
+	(*DataRelocate)(nil),         // 46: dc.command.v1.DataRelocate
+	(*DataMove)(nil),             // 47: dc.command.v1.DataMove
+	(*DataClone)(nil),            // 48: dc.command.v1.DataClone
+	(*DataCloneTree)(nil),        // 49: dc.command.v1.DataCloneTree
+	(*DataCloneEntry)(nil),       // 50: dc.command.v1.DataCloneEntry
+	(*DataCloneCursor)(nil),      // 51: dc.command.v1.DataCloneCursor
+	(*DataLockEpoch)(nil),        // 52: dc.command.v1.DataLockEpoch
+	(*DataLockSession)(nil),      // 53: dc.command.v1.DataLockSession
+	(*DataHeldLock)(nil),         // 54: dc.command.v1.DataHeldLock
+	(*DataSpread)(nil),           // 55: dc.command.v1.DataSpread
+	(*DataPlanner)(nil),          // 56: dc.command.v1.DataPlanner
+	(*DataLend)(nil),             // 57: dc.command.v1.DataLend
+	(*DataLoan)(nil),             // 58: dc.command.v1.DataLoan
+	(*DataRow)(nil),              // 59: dc.command.v1.DataRow
+	(*DataSettle)(nil),           // 60: dc.command.v1.DataSettle
+	(*DataRecall)(nil),           // 61: dc.command.v1.DataRecall
+	(*DataSettled)(nil),          // 62: dc.command.v1.DataSettled
+	(*DataShare)(nil),            // 63: dc.command.v1.DataShare
+	(*DataPlace)(nil),            // 64: dc.command.v1.DataPlace
+	(*DataLeave)(nil),            // 65: dc.command.v1.DataLeave
+	(*DataArrive)(nil),           // 66: dc.command.v1.DataArrive
+	(*DataSplit)(nil),            // 67: dc.command.v1.DataSplit
+	(*DataFence)(nil),            // 68: dc.command.v1.DataFence
+	(*DataResult)(nil),           // 69: dc.command.v1.DataResult
+	(*DataInode)(nil),            // 70: dc.command.v1.DataInode
+	(*DataDentry)(nil),           // 71: dc.command.v1.DataDentry
+	(*DataQuotaNames)(nil),       // 72: dc.command.v1.DataQuotaNames
+	(*DataQuotaCount)(nil),       // 73: dc.command.v1.DataQuotaCount
+	(*DataQuotaRepair)(nil),      // 74: dc.command.v1.DataQuotaRepair
+	(*DataRemoval)(nil),          // 75: dc.command.v1.DataRemoval
+	(*DataExtent)(nil),           // 76: dc.command.v1.DataExtent
+	(*DataBlock)(nil),            // 77: dc.command.v1.DataBlock
+	(*DataLocks)(nil),            // 78: dc.command.v1.DataLocks
+	(*DataUsage)(nil),            // 79: dc.command.v1.DataUsage
+	(*DataRaiseFences)(nil),      // 80: dc.command.v1.DataRaiseFences
+	(*DataCatalogStep)(nil),      // 81: dc.command.v1.DataCatalogStep
+	(*DataSnapshotList)(nil),     // 82: dc.command.v1.DataSnapshotList
+	(*DataPin)(nil),              // 83: dc.command.v1.DataPin
+	(*DataDropVersions)(nil),     // 84: dc.command.v1.DataDropVersions
 }
 var file_data_proto_depIdxs = []int32{
-	16, // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
-	54, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
-	22, // 2: dc.command.v1.DataCommand.discard:type_name -> dc.command.v1.DataDiscard
-	17, // 3: dc.command.v1.DataCommand.make:type_name -> dc.command.v1.DataMake
-	19, // 4: dc.command.v1.DataCommand.link:type_name -> dc.command.v1.DataLink
-	20, // 5: dc.command.v1.DataCommand.unlink:type_name -> dc.command.v1.DataUnlink
-	27, // 6: dc.command.v1.DataCommand.rename:type_name -> dc.command.v1.DataRename
-	28, // 7: dc.command.v1.DataCommand.set_attr:type_name -> dc.command.v1.DataSetAttr
-	31, // 8: dc.command.v1.DataCommand.commit:type_name -> dc.command.v1.DataCommit
-	35, // 9: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
-	36, // 10: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
-	37, // 11: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
-	38, // 12: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
-	40, // 13: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
-	42, // 14: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
-	44, // 15: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
-	48, // 16: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
-	49, // 17: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
-	21, // 18: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
-	39, // 19: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
-	51, // 20: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
-	53, // 21: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
-	56, // 22: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
-	57, // 23: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
-	58, // 24: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
-	61, // 25: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
-	62, // 26: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
-	52, // 27: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
-	34, // 28: dc.command.v1.DataCommand.compact:type_name -> dc.command.v1.DataCompact
-	24, // 29: dc.command.v1.DataCommand.expire:type_name -> dc.command.v1.DataExpire
-	7,  // 30: dc.command.v1.DataCommand.relayout:type_name -> dc.command.v1.DataRelayout
-	5,  // 31: dc.command.v1.DataCommand.configure:type_name -> dc.command.v1.DataConfigure
-	77, // 32: dc.command.v1.DataCommand.catalog_step:type_name -> dc.command.v1.DataCatalogStep
-	78, // 33: dc.command.v1.DataCommand.snapshot_list:type_name -> dc.command.v1.DataSnapshotList
-	79, // 34: dc.command.v1.DataCommand.pin:type_name -> dc.command.v1.DataPin
-	80, // 35: dc.command.v1.DataCommand.drop_versions:type_name -> dc.command.v1.DataDropVersions
-	45, // 36: dc.command.v1.DataCommand.clone_tree:type_name -> dc.command.v1.DataCloneTree
-	12, // 37: dc.command.v1.DataCommand.delegate:type_name -> dc.command.v1.DataDelegate
-	13, // 38: dc.command.v1.DataCommand.batch:type_name -> dc.command.v1.DataBatch
-	14, // 39: dc.command.v1.DataCommand.undelegate:type_name -> dc.command.v1.DataUndelegate
-	23, // 40: dc.command.v1.DataCommand.trash_use:type_name -> dc.command.v1.DataTrashUse
-	76, // 41: dc.command.v1.DataCommand.raise_fences:type_name -> dc.command.v1.DataRaiseFences
-	63, // 42: dc.command.v1.DataCommand.split:type_name -> dc.command.v1.DataSplit
-	4,  // 43: dc.command.v1.DataConfigure.settings:type_name -> dc.command.v1.DataSettings
-	10, // 44: dc.command.v1.DataDelegations.all:type_name -> dc.command.v1.DataDelegation
-	10, // 45: dc.command.v1.DataDelegate.to:type_name -> dc.command.v1.DataDelegation
-	3,  // 46: dc.command.v1.DataBatch.changes:type_name -> dc.command.v1.DataCommand
-	55, // 47: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
-	18, // 48: dc.command.v1.DataMake.fill:type_name -> dc.command.v1.DataFill
-	71, // 49: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
-	26, // 50: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
-	29, // 51: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
-	30, // 52: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
-	33, // 53: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
-	32, // 54: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
-	29, // 55: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
-	30, // 56: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
-	29, // 57: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
-	75, // 58: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
-	75, // 59: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
-	70, // 60: dc.command.v1.DataRepair.quota:type_name -> dc.command.v1.DataQuotaRepair
-	41, // 61: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
-	43, // 62: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
-	32, // 63: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
-	32, // 64: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
-	0,  // 65: dc.command.v1.DataCloneTree.step:type_name -> dc.command.v1.DataCloneTree.Step
-	46, // 66: dc.command.v1.DataCloneTree.entries:type_name -> dc.command.v1.DataCloneEntry
-	50, // 67: dc.command.v1.DataLockSession.held:type_name -> dc.command.v1.DataHeldLock
-	55, // 68: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
-	55, // 69: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
-	54, // 70: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
-	60, // 71: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
-	61, // 72: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
-	1,  // 73: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
-	2,  // 74: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
-	55, // 75: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
-	29, // 76: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
-	64, // 77: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
-	66, // 78: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
-	54, // 79: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
-	26, // 80: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
-	71, // 81: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
-	10, // 82: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
-	63, // 83: dc.command.v1.DataResult.split:type_name -> dc.command.v1.DataSplit
-	25, // 84: dc.command.v1.DataInode.open_entries:type_name -> dc.command.v1.DataOpenEntry
-	47, // 85: dc.command.v1.DataInode.cloning:type_name -> dc.command.v1.DataCloneCursor
-	6,  // 86: dc.command.v1.DataInode.layout:type_name -> dc.command.v1.DataLayout
-	4,  // 87: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
-	68, // 88: dc.command.v1.DataInode.quotas:type_name -> dc.command.v1.DataQuotaNames
-	16, // 89: dc.command.v1.DataDentry.remover:type_name -> dc.command.v1.DataCaller
-	69, // 90: dc.command.v1.DataQuotaRepair.was:type_name -> dc.command.v1.DataQuotaCount
-	69, // 91: dc.command.v1.DataQuotaRepair.is:type_name -> dc.command.v1.DataQuotaCount
-	16, // 92: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
-	9,  // 93: dc.command.v1.DataBlock.layouts:type_name -> dc.command.v1.DataLayoutRefs
-	64, // 94: dc.command.v1.DataRaiseFences.fences:type_name -> dc.command.v1.DataFence
-	95, // [95:95] is the sub-list for method output_type
-	95, // [95:95] is the sub-list for method input_type
-	95, // [95:95] is the sub-list for extension type_name
-	95, // [95:95] is the sub-list for extension extendee
-	0,  // [0:95] is the sub-list for field type_name
+	17, // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
+	58, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
+	23, // 2: dc.command.v1.DataCommand.discard:type_name -> dc.command.v1.DataDiscard
+	18, // 3: dc.command.v1.DataCommand.make:type_name -> dc.command.v1.DataMake
+	20, // 4: dc.command.v1.DataCommand.link:type_name -> dc.command.v1.DataLink
+	21, // 5: dc.command.v1.DataCommand.unlink:type_name -> dc.command.v1.DataUnlink
+	28, // 6: dc.command.v1.DataCommand.rename:type_name -> dc.command.v1.DataRename
+	29, // 7: dc.command.v1.DataCommand.set_attr:type_name -> dc.command.v1.DataSetAttr
+	32, // 8: dc.command.v1.DataCommand.commit:type_name -> dc.command.v1.DataCommit
+	39, // 9: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
+	40, // 10: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
+	41, // 11: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
+	42, // 12: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
+	44, // 13: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
+	46, // 14: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
+	48, // 15: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
+	52, // 16: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
+	53, // 17: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
+	22, // 18: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
+	43, // 19: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
+	55, // 20: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
+	57, // 21: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
+	60, // 22: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
+	61, // 23: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
+	62, // 24: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
+	65, // 25: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
+	66, // 26: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
+	56, // 27: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
+	38, // 28: dc.command.v1.DataCommand.compact:type_name -> dc.command.v1.DataCompact
+	25, // 29: dc.command.v1.DataCommand.expire:type_name -> dc.command.v1.DataExpire
+	8,  // 30: dc.command.v1.DataCommand.relayout:type_name -> dc.command.v1.DataRelayout
+	6,  // 31: dc.command.v1.DataCommand.configure:type_name -> dc.command.v1.DataConfigure
+	81, // 32: dc.command.v1.DataCommand.catalog_step:type_name -> dc.command.v1.DataCatalogStep
+	82, // 33: dc.command.v1.DataCommand.snapshot_list:type_name -> dc.command.v1.DataSnapshotList
+	83, // 34: dc.command.v1.DataCommand.pin:type_name -> dc.command.v1.DataPin
+	84, // 35: dc.command.v1.DataCommand.drop_versions:type_name -> dc.command.v1.DataDropVersions
+	49, // 36: dc.command.v1.DataCommand.clone_tree:type_name -> dc.command.v1.DataCloneTree
+	13, // 37: dc.command.v1.DataCommand.delegate:type_name -> dc.command.v1.DataDelegate
+	14, // 38: dc.command.v1.DataCommand.batch:type_name -> dc.command.v1.DataBatch
+	15, // 39: dc.command.v1.DataCommand.undelegate:type_name -> dc.command.v1.DataUndelegate
+	24, // 40: dc.command.v1.DataCommand.trash_use:type_name -> dc.command.v1.DataTrashUse
+	80, // 41: dc.command.v1.DataCommand.raise_fences:type_name -> dc.command.v1.DataRaiseFences
+	67, // 42: dc.command.v1.DataCommand.split:type_name -> dc.command.v1.DataSplit
+	35, // 43: dc.command.v1.DataCommand.disk:type_name -> dc.command.v1.DataDiskChange
+	5,  // 44: dc.command.v1.DataConfigure.settings:type_name -> dc.command.v1.DataSettings
+	11, // 45: dc.command.v1.DataDelegations.all:type_name -> dc.command.v1.DataDelegation
+	11, // 46: dc.command.v1.DataDelegate.to:type_name -> dc.command.v1.DataDelegation
+	4,  // 47: dc.command.v1.DataBatch.changes:type_name -> dc.command.v1.DataCommand
+	59, // 48: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
+	19, // 49: dc.command.v1.DataMake.fill:type_name -> dc.command.v1.DataFill
+	75, // 50: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
+	27, // 51: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
+	30, // 52: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
+	31, // 53: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
+	37, // 54: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
+	36, // 55: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
+	34, // 56: dc.command.v1.DataCommit.disk:type_name -> dc.command.v1.DataDiskWriter
+	0,  // 57: dc.command.v1.DataDiskChange.step:type_name -> dc.command.v1.DataDiskChange.Step
+	30, // 58: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
+	31, // 59: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
+	30, // 60: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
+	79, // 61: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
+	79, // 62: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
+	74, // 63: dc.command.v1.DataRepair.quota:type_name -> dc.command.v1.DataQuotaRepair
+	45, // 64: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
+	47, // 65: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
+	36, // 66: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
+	36, // 67: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
+	1,  // 68: dc.command.v1.DataCloneTree.step:type_name -> dc.command.v1.DataCloneTree.Step
+	50, // 69: dc.command.v1.DataCloneTree.entries:type_name -> dc.command.v1.DataCloneEntry
+	54, // 70: dc.command.v1.DataLockSession.held:type_name -> dc.command.v1.DataHeldLock
+	59, // 71: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
+	59, // 72: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
+	58, // 73: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
+	64, // 74: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
+	65, // 75: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
+	2,  // 76: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
+	3,  // 77: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
+	59, // 78: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
+	30, // 79: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
+	68, // 80: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
+	70, // 81: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
+	58, // 82: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
+	27, // 83: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
+	75, // 84: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
+	11, // 85: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
+	67, // 86: dc.command.v1.DataResult.split:type_name -> dc.command.v1.DataSplit
+	26, // 87: dc.command.v1.DataInode.open_entries:type_name -> dc.command.v1.DataOpenEntry
+	51, // 88: dc.command.v1.DataInode.cloning:type_name -> dc.command.v1.DataCloneCursor
+	7,  // 89: dc.command.v1.DataInode.layout:type_name -> dc.command.v1.DataLayout
+	5,  // 90: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
+	72, // 91: dc.command.v1.DataInode.quotas:type_name -> dc.command.v1.DataQuotaNames
+	33, // 92: dc.command.v1.DataInode.disk:type_name -> dc.command.v1.DataDisk
+	17, // 93: dc.command.v1.DataDentry.remover:type_name -> dc.command.v1.DataCaller
+	73, // 94: dc.command.v1.DataQuotaRepair.was:type_name -> dc.command.v1.DataQuotaCount
+	73, // 95: dc.command.v1.DataQuotaRepair.is:type_name -> dc.command.v1.DataQuotaCount
+	17, // 96: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
+	10, // 97: dc.command.v1.DataBlock.layouts:type_name -> dc.command.v1.DataLayoutRefs
+	68, // 98: dc.command.v1.DataRaiseFences.fences:type_name -> dc.command.v1.DataFence
+	99, // [99:99] is the sub-list for method output_type
+	99, // [99:99] is the sub-list for method input_type
+	99, // [99:99] is the sub-list for extension type_name
+	99, // [99:99] is the sub-list for extension extendee
+	0,  // [0:99] is the sub-list for field type_name
 }
 
 func init() { file_data_proto_init() }
@@ -7385,20 +7735,21 @@ func file_data_proto_init() {
 		(*DataCommand_TrashUse)(nil),
 		(*DataCommand_RaiseFences)(nil),
 		(*DataCommand_Split)(nil),
+		(*DataCommand_Disk)(nil),
 	}
 	file_data_proto_msgTypes[1].OneofWrappers = []any{}
 	file_data_proto_msgTypes[14].OneofWrappers = []any{}
 	file_data_proto_msgTypes[25].OneofWrappers = []any{}
-	file_data_proto_msgTypes[30].OneofWrappers = []any{}
-	file_data_proto_msgTypes[50].OneofWrappers = []any{}
-	file_data_proto_msgTypes[63].OneofWrappers = []any{}
+	file_data_proto_msgTypes[33].OneofWrappers = []any{}
+	file_data_proto_msgTypes[53].OneofWrappers = []any{}
+	file_data_proto_msgTypes[66].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_proto_rawDesc), len(file_data_proto_rawDesc)),
-			NumEnums:      3,
-			NumMessages:   74,
+			NumEnums:      4,
+			NumMessages:   77,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

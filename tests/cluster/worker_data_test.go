@@ -39,7 +39,7 @@ func init() {
 		closed: {
 			"Data/Held", "Data/Stored", "Data/Bad", "Data/Care", "Data/HandOver", "Data/Check", "Data/Command",
 			"Data/LastCopy",
-			"Data/Split",
+			"Data/Split", "Data/ChangeDisk",
 			"Data/Spread", "Data/Move", "Data/Weigh", "Data/Planner", "Data/Knows", "Data/Ancestors", "Data/Lineage",
 			"Data/SnapshotStep", "Data/Reclaimable",
 			"Data/Delegate", "Data/KeepDelegation", "Data/WriteBack",

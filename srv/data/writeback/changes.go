@@ -98,7 +98,7 @@ func (c *Cache) Make(ctx context.Context, m file.Make) (a file.Attr, existed boo
 		Parent: uint64(m.Dir), Name: []byte(m.Name), Mode: m.Mode, Rdev: m.Rdev, Target: m.Target,
 		Exclusive: m.Exclusive, FullMode: m.FullMode, Nameless: m.Nameless, Linkable: m.Linkable,
 		Whiteout: m.Mode&file.TypeMask == file.CharDev && m.Rdev == 0, Fill: data.FillCommand(m.Fill),
-		ImageUid: m.Image.UID, ImageGid: m.Image.GID,
+		ImageUid: m.Image.UID, ImageGid: m.Image.GID, Disk: m.Disk,
 	}}
 	if answered, err := c.change(ctx, e); answered {
 		return attrOf(e.Result.GetInode()), e.Result.GetExisted(), err

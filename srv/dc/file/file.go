@@ -97,6 +97,7 @@ type Attr struct {
 	Quotas   Quotas // that limit a file's growth or a directory's entries
 
 	Image ImageOwner
+	Disk  Disk
 
 	Reductions uint32 // changes whenever stored blocks of a file are allowed to go down to one copy
 }
@@ -130,6 +131,8 @@ type Make struct {
 	Fill *Fill
 	// Image is recorded for the new file.
 	Image ImageOwner
+	// Disk makes the file the image of a new disk. It fails with dc.NotEmpty if Dir has other names.
+	Disk bool
 }
 
 // A Fill is the content of a small file, with an extended attribute if XattrName is set. A Mtime of 0 is the present.
@@ -292,6 +295,8 @@ type Commit struct {
 	IfUnchanged Revision
 	// KeepSize keeps the pieces from extending the file. They must be zeros. It needs the format of 0.13.
 	KeepSize bool
+	// DiskMade clears [Disk].New: the filesystem is complete. It may be the commit's only content.
+	DiskMade bool
 }
 
 // A Clone makes bytes [ToOff, ToOff+Len) of one file what bytes [FromOff, ...) of another are, sharing blocks.

@@ -77,6 +77,8 @@ func (o *operation) maySetAttr(op string, in *command.DataInode, c *command.Data
 	switch {
 	case isDir(in):
 		return dc.Errorf(dc.IsDir, op, inoOf(in).String(), "a directory cannot be truncated")
+	case in.Disk != nil:
+		return file.RefuseDiskWrite(op, inoOf(in))
 	case !isRegular(in) || *c.Size < 0:
 		return dc.Errorf(dc.Invalid, op, inoOf(in).String(), "cannot be truncated to %d bytes", *c.Size)
 	case *c.Size > file.MaxFileBytes:

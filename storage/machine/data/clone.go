@@ -30,6 +30,8 @@ func (o *operation) clone(c *command.DataClone) (*command.DataResult, error) {
 	}
 	n := min(c.Len, from.Size-c.FromOff)
 	switch {
+	case to.Disk != nil:
+		return nil, file.RefuseDiskWrite(op, inoOf(to))
 	case c.FromOff < 0 || c.ToOff < 0 || c.Len < 0 || c.From == c.To && c.FromOff < c.ToOff+c.Len && c.ToOff < c.FromOff+c.Len:
 		return nil, dc.Errorf(dc.Invalid, op, inoOf(to).String(), "%d bytes from %d to %d", c.Len, c.FromOff, c.ToOff)
 	case c.ToOff > file.MaxFileBytes-max(n, 0):

@@ -113,7 +113,7 @@ func (x *cloner) loadCopy(e *command.DataCloneEntry) (*command.DataInode, error)
 	if !ok || to.Nlink == 0 || to.Parent != e.CopyDir || to.Parent == noParent {
 		return nil, CloneEnded()
 	}
-	fits := !isDir(to) && to.Nlink < file.MaxLinks
+	fits := !isDir(to) && to.Nlink < file.MaxLinks && to.Disk == nil
 	if at := to.Cloning; at != nil {
 		fits = at.Snapshot == x.snapshot && inoIn(at.Next) == file.Ino(e.From) && to.Version == 1
 		if fits && !x.share.Owns(inoOf(to)) { // only its own group can count the blocks of its extents
@@ -134,6 +134,7 @@ func (x *cloner) newCopy(from, dir *command.DataInode, name []byte) *command.Dat
 	})
 	to.Mode, to.Uid, to.Gid, to.Acl, to.DefaultAcl = from.Mode, from.Uid, from.Gid, from.Acl, from.DefaultAcl
 	to.ImageUid, to.ImageGid = from.ImageUid, from.ImageGid
+	to.Disk = DiskOfCopy(from)
 	to.Size, to.Atime, to.Mtime = from.Size, from.Atime, from.Mtime
 	if x.who.GetUid() != 0 {
 		giveTo(to, x.who)

@@ -23,6 +23,9 @@ func (o *operation) commit(c *command.DataCommit) (*command.DataResult, error) {
 	if err := checkRevision(op, in, c.IfUnchanged); err != nil {
 		return nil, err
 	}
+	if err := o.checkDiskWriter(op, in, c.Disk); err != nil {
+		return nil, err
+	}
 	end := c.Size
 	if c.HasInline {
 		end = max(end, c.InlineOff+int64(len(c.Inline)))
@@ -52,6 +55,9 @@ func (o *operation) commit(c *command.DataCommit) (*command.DataResult, error) {
 	}
 	if c.KeepSize {
 		end = c.Size
+	}
+	if c.Disk.GetMade() {
+		in.Disk.New = false
 	}
 	o.wrote(in, end, rangesOf(c)...)
 	timed := c.Times != nil && owns(in, o.who)
@@ -88,6 +94,8 @@ func (o *operation) append(c *command.DataAppend) (*command.DataResult, error) {
 		n = int64(c.Block.Size) - c.FoldLen
 	}
 	switch {
+	case in.Disk != nil:
+		return nil, file.RefuseDiskWrite(op, inoOf(in))
 	case n <= 0 || c.Block != nil && (len(c.Block.Block) != file.BlockIDBytes || c.FoldLen < 0):
 		return nil, dc.Errorf(dc.Invalid, op, inoOf(in).String(), "nothing to append")
 	case at+n > file.MaxFileBytes:

@@ -117,7 +117,7 @@ func (o *operation) delegate(c *command.DataDelegate) (*command.DataResult, erro
 	res := &command.DataResult{Delegation: d}
 	for _, ino := range c.Inos {
 		in, ok := loadInode(o.tx, file.Ino(ino))
-		if !ok || in.Nlink == 0 || !o.share.Delegable(inoOf(in)) {
+		if !ok || in.Nlink == 0 || in.Disk != nil || !o.share.Delegable(inoOf(in)) {
 			continue
 		}
 		if holder := o.delegations.Find(in.Delegation); holder == nil || holder == d {
@@ -177,7 +177,7 @@ func (o *operation) batch(c *command.DataBatch) (*command.DataResult, error) {
 func Deferrable(c *command.DataCommand) bool {
 	switch op := c.Op.(type) {
 	case *command.DataCommand_Make:
-		return op.Make.Slot == nil
+		return op.Make.Slot == nil && !op.Make.Disk
 	case *command.DataCommand_Unlink:
 		return !op.Unlink.Tree
 	case *command.DataCommand_Rename:

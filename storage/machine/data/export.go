@@ -43,6 +43,7 @@ func (put Export) Inode(rd storage.Reader, ino file.Ino) error {
 	if !ok {
 		return nil
 	}
+	in.Disk = DiskOfCopy(in)
 	in.Parent, in.Name, in.OpenEntries, in.Cloning, in.Quotas, in.Recounting = 0, nil, nil, nil, nil, nil
 	return put(inodeKey(ino), encode(in))
 }

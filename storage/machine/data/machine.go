@@ -207,6 +207,8 @@ func (o *operation) run(c *command.DataCommand) (*command.DataResult, error) {
 		return o.clone(op.Clone)
 	case *command.DataCommand_CloneTree:
 		return o.cloneTree(op.CloneTree)
+	case *command.DataCommand_Disk:
+		return o.changeDisk(op.Disk)
 	case *command.DataCommand_LockEpoch:
 		return o.lockEpoch()
 	case *command.DataCommand_LockSession:
@@ -291,6 +293,6 @@ func Bare(in *command.DataInode) *command.DataInode {
 		Atime: in.Atime, Mtime: in.Mtime, Ctime: in.Ctime, Btime: in.Btime, Parent: in.Parent, Version: in.Version,
 		Trash: in.Trash, TrashAgeNs: in.TrashAgeNs,
 		XattrBytes: in.XattrBytes, Extents: in.Extents, Listed: HasACL(in), Settings: in.Settings,
-		Quotas: in.Quotas, ImageUid: in.ImageUid, ImageGid: in.ImageGid,
+		Quotas: in.Quotas, ImageUid: in.ImageUid, ImageGid: in.ImageGid, Disk: in.Disk,
 	}
 }

@@ -49,6 +49,9 @@ func (o *operation) makeFile(c *command.DataMake) (*command.DataResult, error) {
 		in.Nlink = dirLinks
 		dir.Nlink++
 	}
+	if c.Disk {
+		in.Disk = &command.DataDisk{New: true}
+	}
 	o.fill(in, c.Fill)
 	o.enter(dir, c.Name, in)
 	o.changes.created(dir, c.Name, in)
@@ -122,6 +125,9 @@ func (o *operation) mayMake(op string, dir *command.DataInode, c *command.DataMa
 	if err := refuseTrash(op, dir); err != nil {
 		return err
 	}
+	if c.Disk {
+		return o.mayMakeDisk(op, dir, c)
+	}
 	switch c.Mode & file.TypeMask {
 	case file.Regular, file.Fifo, file.Socket:
 	case file.Dir:
@@ -161,6 +167,8 @@ func (o *operation) link(c *command.DataLink) (*command.DataResult, error) {
 		return nil, dc.Errorf(dc.NotFound, op, file.Ino(c.Ino).String(), "the file has been removed")
 	case isDir(in):
 		return nil, dc.Errorf(dc.NotOwner, op, string(c.Name), "directories have one name")
+	case in.Disk != nil:
+		return nil, dc.Errorf(dc.NotOwner, op, string(c.Name), "the image of a disk has one name; clone it instead")
 	case in.Nlink >= file.MaxLinks:
 		return nil, dc.Errorf(dc.TooManyLinks, op, string(c.Name), "the file has %d names, the limit", in.Nlink)
 	}

@@ -177,6 +177,8 @@ func anchors(c *command.DataCommand) []uint64 {
 		return []uint64{op.Relayout.Ino}
 	case *command.DataCommand_Commit:
 		return []uint64{op.Commit.Ino}
+	case *command.DataCommand_Disk:
+		return []uint64{op.Disk.Ino}
 	case *command.DataCommand_Append:
 		return []uint64{op.Append.Ino}
 	case *command.DataCommand_Compact:

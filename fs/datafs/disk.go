@@ -1,0 +1,102 @@
+package datafs
+
+import (
+	"cmp"
+	"context"
+	"errors"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+// A diskMarker changes the marks of the images of disks (docs/design/disk-images.md). client.Data is one.
+type diskMarker interface {
+	AttachDisk(ctx context.Context, image file.Ino, was uint64, node dc.NodeID, worker bool) (file.Attr, error)
+	TrustDisk(ctx context.Context, ino file.Ino) (file.Attr, error)
+	RestoreDisk(ctx context.Context, ino file.Ino, was file.Disk) (file.Attr, error)
+}
+
+// DiskImage finds the image of a disk in dir, which the caller must be allowed to read and write. If dir is empty, it
+// creates one of size 0 whose filesystem has yet to be made. Several callers may do so at once.
+func (f Files) DiskImage(ctx context.Context, dir file.Ino) (file.Attr, error) {
+	if err := cmp.Or(f.fs.checkDisks(), f.checkMode(ctx, dir, fuse.X_OK)); err != nil {
+		return file.Attr{}, err
+	}
+	a, err := f.fs.cfg.Service.Lookup(ctx, dir, file.DiskImage)
+	if errors.Is(err, dc.NotFound) {
+		if a, err = f.makeDiskImage(ctx, dir); errors.Is(err, dc.Exists) {
+			a, err = f.fs.cfg.Service.Lookup(ctx, dir, file.DiskImage)
+		}
+	}
+	if err == nil {
+		err = f.checkDiskImage(ctx, a)
+	}
+	if err != nil {
+		return file.Attr{}, err
+	}
+	return a, nil
+}
+
+// AttachDisk makes node the holder of an image under the token was+1. It returns dc.Conflict if the token is no longer
+// was. A worker makes the image untrusted, and any other node is refused an untrusted one with dc.Denied. The principal
+// of ctx must be the daemon of a full member.
+func (f Files) AttachDisk(
+	ctx context.Context, image file.Ino, was uint64, node dc.NodeID, worker bool,
+) (file.Attr, error) {
+	if err := f.fs.checkDisks(); err != nil {
+		return file.Attr{}, err
+	}
+	return f.fs.disks.AttachDisk(ctx, image, was, node, worker)
+}
+
+// checkDisks returns dc.Unsupported while there can be no disks.
+func (s *shared) checkDisks() error {
+	if s.disks == nil {
+		return dc.Errorf(dc.Unsupported, "", "", "the service has no disks")
+	}
+	return s.cfg.Formats.Check(dc.Format014)
+}
+
+func (f Files) makeDiskImage(ctx context.Context, dir file.Ino) (file.Attr, error) {
+	a, err := f.fs.cfg.Service.Stat(ctx, dir, 0)
+	if err != nil {
+		return a, err
+	}
+	create := file.Access{Ino: dir, Name: file.DiskImage, Want: file.MayRead | file.MayWrite}
+	if err := cmp.Or(f.fs.permit(ctx, create), checkRootsTask(ctx, a, fuse.W_OK|fuse.X_OK)); err != nil {
+		return a, err
+	}
+	a, _, err = f.fs.makeInQuota(ctx, file.Make{
+		Dir: dir, Name: file.DiskImage, Mode: file.Regular | 0o600, Exclusive: true, Disk: true,
+	})
+	return a, err
+}
+
+func (f Files) checkDiskImage(ctx context.Context, a file.Attr) error {
+	switch {
+	case !a.IsRegular():
+		return dc.Errorf(dc.Invalid, "", file.DiskImage,
+			"it is not a regular file, and links are not followed; name the directory that has the image itself")
+	case !a.Disk.Image:
+		return dc.Errorf(dc.Denied, "", file.DiskImage, "it is an ordinary file, which no node mounts; copy a disk "+
+			"with `clone`, or have an administrator run `echo trust-disk > SOURCE/.dc/ctl`")
+	}
+	const both = fuse.R_OK | fuse.W_OK
+	err := cmp.Or(f.checkMode(ctx, a.Ino, both), checkRootsTask(ctx, a, both),
+		f.fs.permit(ctx, file.Access{Ino: a.Ino, Want: both}))
+	if errors.Is(err, dc.Denied) {
+		return dc.Errorf(dc.Denied, "", file.DiskImage,
+			"the job must be allowed to read and write it; submit it as the file's owner, or have that allowed: %w", err)
+	}
+	return err
+}
+
+// checkRootsTask is [realPath.checkRoot] for one inode.
+func checkRootsTask(ctx context.Context, a file.Attr, access uint32) error {
+	if (realPath{names: []string{""}, attrs: []file.Attr{a}}).checkRoot(ctx, access) != nil {
+		return dc.Errorf(dc.Denied, "", a.Ino.String(), "a task of uid 0 may not write it")
+	}
+	return nil
+}
