@@ -63,6 +63,8 @@ DAEMONS := $(addprefix missingos/tests/,survive model linear upgrade)
 SCRIPT := $(addprefix missingos/tests/,script chaos backup kafka etcd)
 # This counts the calls that leases of a few milliseconds save, which it can only on an idle machine.
 QUIET := missingos/tests/trips
+# This keeps two processors busy by itself, and would starve the daemons of the scripts.
+FULL_KEY_SPACE := ^TestAFullKeySpace
 LONG_TEST := env DC_LONG=1 $(TEST) -tags long -timeout 120m
 LONG_COMPUTE := missingos/tests/sim missingos/storage/machine/data
 # Results are printed in this order, so a failure of the scripts does not wait for the end of the histories.
@@ -72,7 +74,8 @@ LONG_ALONE := missingos/tests/bench/groups $(QUIET)
 
 .DEFAULT_GOAL := help
 .PHONY: help deps build build-node up down demo check test test-all stress race test-long lint gen timed
-.PHONY: test-core test-sim test-tour test-packages test-s3 test-race test-unraced test-daemons test-script test-quiet
+.PHONY: test-core test-sim test-tour test-packages test-s3 test-race test-unraced test-daemons test-script
+.PHONY: test-keys test-quiet
 .PHONY: deps-mount long-compute long-daemons long-packages api-baseline compat-fixture restart-fixture
 .PHONY: test-plain soak soak-size share install uninstall package test-package
 .PHONY: bench bench-cell bench-groups bench-scale bench-size bench-peers clean
@@ -149,7 +152,7 @@ test: deps-mount build-node timed ## a verdict in minutes; it needs only Go and 
 	@echo "upgrades, other programs as clients, and the race detector. make test-all runs those, and needs root."
 
 test-all: deps build timed ## the rest of what CI runs: faults, upgrades, real clients, the race detector (needs root)
-	@$(call parts,test-plain test-race test-daemons test-script test-quiet)
+	@$(call parts,test-plain test-race test-daemons test-script test-keys test-quiet)
 
 race: deps timed ## the tests of the core packages under the race detector (part of test-all)
 	@$(call parts,test-race)
@@ -190,7 +193,10 @@ test-daemons: timed
 	$(PART) -p 4 -timeout 40m $(DAEMONS)
 
 test-script: timed
-	$(PART) -p 2 -timeout 60m -skip '$(QUICK_SCRIPTS)' $(SCRIPT)
+	$(PART) -p 2 -timeout 60m -skip '$(FULL_KEY_SPACE)|$(QUICK_SCRIPTS)' $(SCRIPT)
+
+test-keys: timed
+	$(PART) -timeout 20m -run '$(FULL_KEY_SPACE)' ./tests/etcd
 
 test-quiet: timed
 	$(PART) -p 1 $(QUIET)

@@ -107,6 +107,19 @@ func valuesOfEvents(events []*command.KeyEvent) string {
 	return strings.Join(words, " ")
 }
 
+func TestAPartOfADeletionIsFarSmallerThanTheLargestRevision(t *testing.T) {
+	inLeaseWorld(t, func(t *testing.T, w leaseWorld) {
+		const part = dc.MaxKeyChanges / 10
+		for i := range part + 1 {
+			w.check(w.put(t.Context(), fmt.Sprint("k", i), 0, 1))
+		}
+		r := &command.KeyDeleteRangeRequest{Key: []byte("a"), RangeEnd: []byte("z"), Partial: true}
+		if out, err := w.keys.DeleteRange(t.Context(), r); err != nil || out.Deleted != part || out.Next == nil {
+			t.Errorf("got %v, %v", out, err)
+		}
+	})
+}
+
 func TestAPartialDeletionSparesLaterWrites(t *testing.T) {
 	inLeaseWorld(t, func(t *testing.T, w leaseWorld) {
 		ctx := t.Context()

@@ -9,8 +9,12 @@ import (
 	"google.golang.org/grpc/status"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/storage/command"
 )
+
+// partTimeout lets a deletion outlast a stalled disk or an election, which would otherwise leave half of its range.
+const partTimeout = 6 * dc.OpTimeout
 
 // deleteRange deletes in one revision if that can hold the keys, and otherwise in several.
 func (s *Server) deleteRange(
@@ -57,11 +61,16 @@ func (s *Server) deletePart(
 	if s.listeners.Load() == 0 {
 		return nil, dc.Errorf(dc.Unavailable, "", "", "the listener is stopping")
 	}
-	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+	ctx, cancel := context.WithTimeout(ctx, partTimeout)
 	defer cancel()
-	ctx, err := s.as(ctx)
+	go func() { // a daemon that stops does not wait that long
+		defer cancel()
+		for retry.Sleep(ctx, dc.OpTimeout/2) && s.listeners.Load() > 0 {
+		}
+	}()
+	asUser, err := s.as(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return s.cfg.Keys.DeleteRange(ctx, r)
+	return s.cfg.Keys.DeleteRange(asUser, r)
 }

@@ -350,6 +350,9 @@ func (k *keyRun) put(p *command.KeyPutRequest) (*command.KeyPutResponse, error) 
 	return out, cmp.Or(err, s.keyChanges.check(opKeys))
 }
 
+// partKeys bounds one part of a large deletion. Locks and keep-alives wait while a part is applied.
+const partKeys = 1000
+
 // deleteRange leaves the keys of a range that the caller may not read. One key takes only what rm(1) takes.
 func (k *keyRun) deleteRange(r *command.KeyDeleteRangeRequest) (*command.KeyDeleteRangeResponse, error) {
 	if err := k.require(dc.MayWrite); err != nil {
@@ -363,7 +366,7 @@ func (k *keyRun) deleteRange(r *command.KeyDeleteRangeRequest) (*command.KeyDele
 		}
 		after := k.s.keyChanges
 		after.add(path, f.Size)
-		if r.Partial && after.check(opKeys) != nil {
+		if r.Partial && (out.Deleted == partKeys || after.check(opKeys) != nil) {
 			return &partEnd{e.key}
 		}
 		if err := k.who.CheckRemove(opKeys, "/dc/lock/"+path, Perm(k.d), Perm(f)); err != nil {
