@@ -126,7 +126,7 @@ func (p *Process) follow() {
 		if gone && !p.vacated {
 			p.inquire()
 		}
-		if gone && p.bury() && !p.vacated {
+		if gone && p.bury() && !p.vacated && p.closeDisks() {
 			p.announce(func(e Extension) func(*Process) { return e.Ending })
 			d.leave(p)
 		}

@@ -15,10 +15,10 @@ import (
 	"strings"
 	"sync"
 	"time"
-	"unsafe"
 
 	"golang.org/x/sys/unix"
 
+	"missingos/scheduler/driver/internal/mounter"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
 )
@@ -28,22 +28,14 @@ import (
 
 const (
 	imagePrefix = "disk."
-	loopControl = "/dev/loop-control"
+	loopControl = mounter.LoopControl
 	diskWait    = 3 * time.Second // for another mount of an image to end
 )
 
 // diskImage names the image by this boot. It has no journal, so it must not be mounted after a power cut.
 func (d *Driver) diskImage(task string) string { return filepath.Join(d.dir(task), imagePrefix+d.boot) }
 
-// findMkfs also looks where a daemon with a short PATH would not.
-func findMkfs() (string, error) {
-	for _, name := range []string{"mke2fs", "/usr/sbin/mke2fs", "/sbin/mke2fs"} {
-		if path, err := exec.LookPath(name); err == nil {
-			return path, nil
-		}
-	}
-	return "", errors.New("mke2fs is missing: install e2fsprogs")
-}
+func findMkfs() (string, error) { return mounter.FindProgram("mke2fs") }
 
 func makeDisk(ctx context.Context, image string, sizeBytes int64) error {
 	mkfs, err := findMkfs()
@@ -80,7 +72,7 @@ func mountDisk(image string, writable bool) (int, error) {
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
-	device, err := attachLoop(file, mode)
+	device, err := mounter.AttachLoop(file, mode, 0)
 	if err != nil {
 		return 0, fmt.Errorf("loop device: %v", err)
 	}
@@ -99,32 +91,6 @@ func mountDisk(image string, writable bool) (int, error) {
 		return 0, fmt.Errorf("mount %s: %v", device.Name(), err)
 	}
 	return unix.Fsmount(config, unix.FSMOUNT_CLOEXEC, unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NODEV)
-}
-
-func attachLoop(file *os.File, mode int) (device *os.File, err error) {
-	control, err := os.OpenFile(loopControl, os.O_RDWR, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer control.Close()
-	config := &unix.LoopConfig{Fd: uint32(file.Fd()), Info: unix.LoopInfo64{Flags: unix.LO_FLAGS_AUTOCLEAR}}
-	for range 1000 { // somebody else may take the free one first
-		number, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
-		if err != nil {
-			return nil, err
-		}
-		if device, err = os.OpenFile("/dev/loop"+strconv.Itoa(number), mode, 0); err == nil {
-			if err = unix.IoctlLoopConfigure(int(device.Fd()), config); err == nil {
-				return device, nil
-			}
-			device.Close()
-		}
-		if !errors.Is(err, unix.EBUSY) && !errors.Is(err, unix.ENXIO) {
-			return nil, err
-		}
-		time.Sleep(time.Millisecond)
-	}
-	return nil, unix.EBUSY
 }
 
 // openWorkDir returns a descriptor of an attempt's working directory.
@@ -220,9 +186,7 @@ func trimDisk(image string) error {
 		return failed
 	}
 	defer top.Close()
-	const trim = 0xc0185879                // FITRIM
-	all := [3]uint64{0, math.MaxUint64, 0} // struct fstrim_range
 	// It fails if the host's file system cannot punch holes. The space then comes back with the whole directory.
-	_, _, _ = unix.Syscall(unix.SYS_IOCTL, top.Fd(), trim, uintptr(unsafe.Pointer(&all)))
+	_ = mounter.Trim(top, 0, math.MaxInt64)
 	return err
 }

@@ -50,6 +50,8 @@ type Config struct {
 	Volumes func(context.Context, *Task) ([]*work.Volume, error)
 	// LocalVolumes pins the local volumes of a task to this node, and with made records that they exist. Optional.
 	LocalVolumes func(ctx context.Context, t *Task, made bool) ([]*work.LocalVolume, error)
+	// Disks is optional.
+	Disks DiskConfig
 	// Cgroup is what Delegate returned: the v2 cgroup below which tasks run. By default they run below the root.
 	Cgroup string
 	// NoSandbox runs tasks as an ordinary user's daemon does.
@@ -86,6 +88,7 @@ type Driver struct {
 	shimMountsVolumes atomic.Bool
 	mapsRanges        atomic.Bool // the kernel and the shim can
 	ranges            idRanges
+	disks             volumeDisks
 
 	mu     sync.Mutex
 	live   map[string]*Process
@@ -137,6 +140,7 @@ func New(cfg Config) (_ *Driver, err error) {
 	}
 	cfg.Log.Info("tasks can run", "sandbox", d.sandbox, "images", d.runtime != nil, "cgroups", len(d.group.dirs()) > 0,
 		"limits", len(d.MissingControllers()) == 0)
+	d.disks.Set = d.newDiskSet()
 	d.follows.Go(d.watchMemory)
 	return d, nil
 }
@@ -166,7 +170,10 @@ func (d *Driver) Boot() string { return d.boot }
 
 // Labels say what it can run.
 func (d *Driver) Labels() map[string]string {
-	return map[string]string{jobspec.SandboxLabel: strconv.FormatBool(d.sandbox), jobspec.ImagesLabel: strconv.FormatBool(d.runtime != nil)}
+	return map[string]string{
+		jobspec.SandboxLabel: strconv.FormatBool(d.sandbox), jobspec.ImagesLabel: strconv.FormatBool(d.runtime != nil),
+		jobspec.DisksLabel: strconv.FormatBool(d.WhyNoDisks() == ""),
+	}
 }
 
 // Close leaves tasks running for the next daemon, but for those that hold locks. Nothing is to be started beside or after it.
@@ -177,6 +184,7 @@ func (d *Driver) Close() {
 		p.detach()
 	}
 	d.follows.Wait()
+	d.closeDiskSet()
 	d.shims.Close()
 	for _, dir := range slices.Concat(d.group.dirs(), d.former.dirs()) {
 		_ = unix.Rmdir(dir) // unless tasks are in it

@@ -34,6 +34,7 @@ type Process struct {
 	name, dir string
 	trace     *span.Task
 	adopted   bool
+	links     []diskLink
 
 	started, done, wrote chan struct{}
 	pid, cpuMicros       atomic.Int64

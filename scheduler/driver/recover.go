@@ -41,6 +41,8 @@ func startTime(pid int) int64 { return stat(pid)[22] }
 
 // Recover takes over the tasks that an earlier daemon has left running, and begins to kill whatever else is in this node's cgroups. It is called once, first.
 func (d *Driver) Recover() (adopted []*Process) {
+	withDisks := d.disks.Resume(d.cfg.Disks.Inherited)
+	defer d.followEndedUsers(withDisks)
 	inGroups := map[string]bool{}
 	for _, dir := range slices.Concat(d.group.dirs(), d.former.dirs()) {
 		for _, name := range subgroups(dir) {

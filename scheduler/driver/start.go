@@ -83,6 +83,7 @@ type record struct {
 	Note        string
 	Account     map[string]string // the variables that describe the owner
 	SpentMicros int64             // of the group's processor time, by earlier tasks
+	DiskCount   int               `json:",omitempty"` // of the different disks among its volumes
 }
 
 const basicPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -116,6 +117,7 @@ func (d *Driver) Start(ctx context.Context, t *Task) (*Process, error) {
 	}
 	if err != nil {
 		p.Group.destroy()
+		d.disks.Leave(ctx, p.name)
 		return nil, err
 	}
 	return p, nil
@@ -303,8 +305,8 @@ func (p *Process) spawn() (err error) {
 	return err
 }
 
-// descriptors opens what a shim begins with: /dev/null, its listener, the connection and mount of its tree, its disk
-// and its secrets. What it does not need is -1.
+// descriptors opens what a shim begins with: /dev/null, its listener, the connection and mount of its tree, its disk,
+// its secrets, and a link for each volume that is a disk. What it does not need is -1.
 func (p *Process) descriptors() (fds []int, err error) {
 	open := func(needed bool, step func() (int, error)) {
 		fd := -1
@@ -320,25 +322,32 @@ func (p *Process) descriptors() (fds []int, err error) {
 		return p.socket(func(fd int, at unix.Sockaddr) error { return cmp.Or(unix.Bind(fd, at), unix.Listen(fd, 64)) })
 	})
 	open(p.Tree, func() (int, error) { return unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0) })
-	open(p.Tree, func() (int, error) { return mountTree(fds[2]) })
+	open(p.Tree, func() (int, error) { return mountFuse(fds[2], "dc", unix.S_IFDIR) })
 	open(p.DiskBytes > 0, func() (int, error) { return mountDisk(p.driver.diskImage(p.name), true) })
 	open(p.HasSecrets, p.secretsFile)
+	for _, l := range p.links {
+		open(true, func() (int, error) { return l.disk.Link(l.view) })
+	}
 	return fds, err
 }
 
-// mountTree makes a mount that is attached nowhere. It is made here so that its requests name processes as this daemon sees them.
-func mountTree(device int) (int, error) {
+// mountFuse makes a mount that is attached nowhere. It is made here so that its requests name processes as this daemon
+// sees them.
+func mountFuse(device int, name string, rootType uint64) (int, error) {
 	config, err := unix.Fsopen("fuse", unix.FSOPEN_CLOEXEC)
 	if err != nil {
 		return 0, err
 	}
 	defer unix.Close(config)
-	for key, value := range map[string]string{"source": "dc", "subtype": "dc", "fd": strconv.Itoa(device), "rootmode": "40000", "user_id": "0", "group_id": "0"} {
+	for key, value := range map[string]string{
+		"source": name, "subtype": name, "fd": strconv.Itoa(device), "rootmode": strconv.FormatUint(rootType, 8),
+		"user_id": "0", "group_id": "0",
+	} {
 		err = cmp.Or(err, unix.FsconfigSetString(config, key, value))
 	}
 	err = cmp.Or(err, unix.FsconfigSetFlag(config, "allow_other"), unix.FsconfigSetFlag(config, "default_permissions"), unix.FsconfigCreate(config))
 	if err != nil {
-		return 0, fmt.Errorf("mount its tree: %v", err)
+		return 0, fmt.Errorf("mount fuse.%s: %v", name, err)
 	}
 	return unix.Fsmount(config, unix.FSMOUNT_CLOEXEC, unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NODEV)
 }

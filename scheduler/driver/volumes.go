@@ -47,6 +47,12 @@ func (p *Process) openVolumes(ctx context.Context) error {
 		return fmt.Errorf("the leader has found %d of %d volumes", len(found), len(wanted))
 	}
 	for i, v := range wanted {
+		if v.DiskMiB > 0 {
+			if err := p.openDisk(ctx, v, found[i]); err != nil {
+				return err
+			}
+			continue
+		}
 		name := fmt.Sprint(".volume-", i)
 		t.Volumes = append(t.Volumes, Volume{Name: name, Ino: found[i].Ino, Dir: found[i].Dir, ReadOnly: v.ReadOnly})
 		p.Volumes = append(p.Volumes, shim.Volume{Target: v.Target, InTree: name, Dir: found[i].Dir, ReadOnly: v.ReadOnly})

@@ -39,11 +39,12 @@ const RangesArgument = "can-map-ranges"
 
 // The descriptors that a shim is started with.
 const (
-	listenerFD = 3 + iota
-	DeviceFD   // with Brief.Tree: the FUSE connection
-	mountFD    // and its mount, not attached anywhere
-	diskFD     // with Brief.DiskBytes: a mount of the task's disk, likewise
-	secretsFD  // with Brief.HasSecrets: a MemoryFile of the values by their names
+	listenerFD  = 3 + iota
+	DeviceFD    // with Brief.Tree: the FUSE connection
+	mountFD     // and its mount, not attached anywhere
+	diskFD      // with Brief.DiskBytes: a mount of the task's disk, likewise
+	secretsFD   // with Brief.HasSecrets: a MemoryFile of the values by their names
+	firstLinkFD // and following: a socket to the mounter of each Volume with Disk
 )
 
 // A Brief is what a shim is to run.

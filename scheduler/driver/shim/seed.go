@@ -64,11 +64,12 @@ func (b *Brief) seedVolume(v Volume, from, to string) error {
 	if b.UID != 0 { // it could not take the directory for itself
 		s.uid, s.gid = int(b.HostID(b.UID)), int(b.HostID(b.GID))
 	}
-	if v.OnDisk == "" { // in /dc the modes bind the task's owner, who must be able to move and remove directories
+	if v.OnDisk == "" && !v.Disk {
+		// In /dc the modes bind the task's owner, who must be able to move and remove directories.
 		s.dirBits = 0o700
 	}
 	switch s.mode = source.Mode(); {
-	case v.OnDisk != "":
+	case v.OnDisk != "" || v.Disk:
 	case top.Mode().Perm() == 0o755: // as it was created; other users of /dc get no right to write
 		s.mode &^= 0o022 | fs.ModeSticky
 	default:

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/scheduler/driver/internal/mounter"
 	"missingos/scheduler/driver/mapreduce"
 	"missingos/scheduler/driver/proxy"
 	"missingos/srv/dc/chans"
@@ -49,6 +50,9 @@ type shim struct {
 	spared   sync.Map      // the ids of the sessions that get no stop signal
 	hangUp   chan struct{} // closed when the first process has ended within the grace period
 
+	disks      map[string]*Conn // the links to their mounters, by target
+	diskFailed chan struct{}
+
 	// Of run's goroutine.
 	pid           int
 	deadline      time.Duration
@@ -69,6 +73,7 @@ type shim struct {
 // Main is the whole life of a shim, and gives its exit status.
 func Main() int {
 	catchIgnoredSignals()
+	stopBeingFlusher()
 	switch os.Args[len(os.Args)-1] {
 	case enterArgument:
 		return enter()
@@ -76,8 +81,10 @@ func Main() int {
 		return watchExit()
 	case debugArgument:
 		return enterDebugger()
-	case ProbeArgument, VolumesArgument, RangesArgument:
+	case ProbeArgument, VolumesArgument, RangesArgument, mounter.ProbeArgument:
 		return 0
+	case mounter.Argument:
+		return mounter.Main(func(fd int) mounter.Conn { return NewConn(fd) })
 	case proxy.Argument:
 		return proxy.Main()
 	case mapreduce.Argument:
@@ -92,6 +99,7 @@ func Main() int {
 	if calm(); s.Sandbox {
 		deafen()
 	}
+	s.linkDisks()
 	go s.accept()
 	go s.announce()
 	for s.finish(s.run()) && s.next() {
@@ -136,6 +144,8 @@ func (s *shim) run() Exit {
 			return Exit{Code: 128 + int(unix.SIGKILL)}
 		case <-s.lease.C:
 			s.checkLease()
+		case <-s.diskFailed:
+			s.kill(Lost, DiskFailed)
 		case <-s.limit.C:
 			s.exit.TimedOut = s.exit.TimedOut || s.exit.Cause == Itself
 			s.stop(Failed, fmt.Sprintf("it ran longer than its limit of %s", s.Time))
@@ -170,6 +180,7 @@ func (s *shim) meet(c *Conn) {
 func (s *shim) checkLease() {
 	if s.deadline != 0 && Now() >= s.deadline && (s.KeepFor == 0 || s.pid == 0) {
 		s.kill(Lost, "its node's lease ended")
+		s.abortDisks()
 	}
 }
 

@@ -19,6 +19,7 @@ type Volume struct {
 	Target        string
 	InTree        string // its name in TreePath
 	OnDisk        string `json:",omitempty"` // or else its path from the task's directory
+	Disk          bool   `json:",omitempty"` // or else it comes from a mounter
 	Dir, ReadOnly bool
 	Seed          string `json:",omitempty"` // a directory of the image, without symbolic links, to copy if it is empty
 }
@@ -114,13 +115,21 @@ func (b *builder) volumes(s *shim, points []string) {
 		if within(point, "/tmp") {
 			b.do("make a mount point for", v.Target, func() error { return createPath(root+point, v.Dir) })
 		}
-		b.do("mount the volume", v.Target, func() error { return mountVolume(v, point) })
+		b.do("mount the volume", v.Target, func() error { return s.mountVolume(v, point) })
 	}
 }
 
-func mountVolume(v Volume, point string) error {
+// openVolume returns a mount that is attached nowhere.
+func (s *shim) openVolume(v Volume) (int, error) {
+	if v.Disk {
+		return s.takeDisk(v)
+	}
 	const flags = unix.OPEN_TREE_CLONE | unix.OPEN_TREE_CLOEXEC | unix.AT_SYMLINK_NOFOLLOW
-	mount, err := unix.OpenTree(unix.AT_FDCWD, cmp.Or(v.OnDisk, root+TreePath+"/"+v.InTree), flags)
+	return unix.OpenTree(unix.AT_FDCWD, cmp.Or(v.OnDisk, root+TreePath+"/"+v.InTree), flags)
+}
+
+func (s *shim) mountVolume(v Volume, point string) error {
+	mount, err := s.openVolume(v)
 	if err != nil {
 		return err
 	}

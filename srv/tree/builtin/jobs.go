@@ -96,7 +96,7 @@ func (b *set) newDriver(env *tree.Env) (*driver.Driver, error) {
 		return b.jobs.OpenLocalVolumes(dc.WithPrincipal(ctx, dc.System(env.Node)), t.Attempt, t.Fence, made)
 	}
 	if !env.NoMount {
-		cfg.MountPoint, cfg.Lost = env.Mountpoint, b.dataFS.Lost
+		cfg.MountPoint, cfg.Lost, cfg.Disks = env.Mountpoint, b.dataFS.Lost, b.volumeDisks(env)
 		cfg.Host = func(t *driver.Task) driver.Tracker { return b.dataFS.FollowHostTask(guestOf(t), b.tasks) }
 		cfg.Tree = func(t *driver.Task, device int, left []byte, tie func(bool) error) (driver.Tree, error) {
 			served, err := env.Mounted().Serve(device, guestOf(t), left, tie)

@@ -1,0 +1,174 @@
+package mounter
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"os/signal"
+	"sync"
+
+	"golang.org/x/sys/unix"
+)
+
+// The mounter's own files are on a tmpfs, which becomes its root once it needs no program of the host.
+const (
+	site      = "/tmp"
+	imageName = "image"
+	mountName = "disk"
+)
+
+type mounter struct {
+	connect func(fd int) Conn
+	attach  func() (*loop, error) // gives the same device each time
+
+	mu sync.Mutex
+	fs *filesystem // nil until it is mounted
+}
+
+// Main is the whole life of a mounter. connect takes a non-blocking socket.
+func Main(connect func(fd int) Conn) int {
+	var image unix.Statx_t
+	err := unix.Statx(imageFD, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, 0, &image)
+	if err != nil || image.Attributes&unix.STATX_ATTR_MOUNT_ROOT == 0 {
+		fmt.Fprintln(os.Stderr, "dc-shim: dcd starts this program for each disk; do not run it by hand")
+		return 2
+	}
+	signal.Ignore(unix.SIGHUP, unix.SIGINT, unix.SIGTERM)
+	unix.CloseOnExec(controlFD)
+	_ = unix.SetNonblock(controlFD, true)
+	if enterSite() != nil {
+		return 1
+	}
+	m := &mounter{connect: connect, attach: sync.OnceValues(attachImage)}
+	control := connect(controlFD)
+	for {
+		var r Request
+		fds, err := control.Receive(&r)
+		if err != nil || len(fds) == 0 {
+			abort()
+			return 1
+		}
+		go m.serve(r, fds)
+	}
+}
+
+// abort fails all I/O of the disk, also while its daemon is stopped, and ends this process and the programs that it runs.
+func abort() {
+	_ = unix.Unmount(imageName, unix.MNT_FORCE) // it aborts the connection before it finds the mount busy
+	_ = unix.Kill(-os.Getpid(), unix.SIGKILL)
+}
+
+func (m *mounter) serve(r Request, fds []int) {
+	conn := m.connect(fds[0])
+	defer conn.Close()
+	if r.Op == Link {
+		m.serveShim(conn, r.Owner, fds[1:])
+		return
+	}
+	reply, err := m.do(r.Op)
+	if err != nil {
+		reply.Err = err.Error()
+	}
+	_ = conn.Send(reply) // the daemon may have stopped waiting
+}
+
+func (m *mounter) do(op Op) (reply Reply, _ error) {
+	device, err := m.attach()
+	switch fs := m.mounted(); {
+	case err != nil:
+	case fs == nil && op == Format:
+		err = device.format()
+	case fs == nil && op == Mount:
+		reply.Note, err = m.mount(device)
+	case fs != nil && op == Grow:
+		err = fs.grow()
+	case fs != nil && op == Sync:
+		err = fs.sync()
+	case fs != nil && op == Measure:
+		reply.Usage, err = fs.measure()
+	case fs != nil && op == Unmount:
+		err = fs.unmount()
+	default:
+		err = fmt.Errorf("the mounter cannot %s now", op)
+	}
+	return reply, err
+}
+
+func (m *mounter) mounted() *filesystem {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.fs
+}
+
+func (m *mounter) mount(device *loop) (note string, err error) {
+	if note, err = device.prepare(); err != nil {
+		return "", err
+	}
+	fs, err := mountFilesystem(device)
+	if err != nil {
+		return "", err
+	}
+	m.mu.Lock()
+	m.fs = fs
+	m.mu.Unlock()
+	// This namespace would otherwise keep the host's file systems from being unmounted.
+	if err := unix.PivotRoot(".", "."); err != nil {
+		return "", fmt.Errorf("leave the host's root: %v", err)
+	}
+	return note, unix.Unmount(".", unix.MNT_DETACH)
+}
+
+// serveShim answers a shim until it ends. users has the task's user namespace, if there is one.
+func (m *mounter) serveShim(conn Conn, owner *Owner, users []int) {
+	for _, fd := range users {
+		defer unix.Close(fd)
+	}
+	for {
+		var r Request
+		if _, err := conn.Receive(&r); err != nil {
+			return
+		}
+		if r.Op == Abort {
+			abort()
+		}
+		mount, err := m.mounted().openVolume(owner, users)
+		if err != nil {
+			_ = conn.Send(Reply{Err: err.Error()}) // or the next Receive fails
+			continue
+		}
+		_ = conn.Send(Reply{}, mount)
+		_ = unix.Close(mount)
+	}
+}
+
+// enterSite makes the site the working directory, with the image in it.
+func enterSite() error {
+	defer unix.Close(imageFD)
+	steps := []func() error{
+		func() error { return unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "") },
+		func() error { return unix.Mount("dc", site, "tmpfs", 0, "mode=700") },
+		func() error { return unix.Chdir(site) },
+		func() error { return cmp.Or(os.Mkdir(mountName, 0o700), os.WriteFile(imageName, nil, 0o600)) },
+		func() error {
+			return unix.MoveMount(imageFD, "", unix.AT_FDCWD, imageName, unix.MOVE_MOUNT_F_EMPTY_PATH)
+		},
+	}
+	for _, step := range steps {
+		if err := step(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func attachImage() (*loop, error) {
+	image, err := os.OpenFile(imageName, os.O_RDWR|unix.O_DIRECT, 0)
+	if err != nil {
+		return nil, err
+	}
+	device, err := AttachLoop(image, os.O_RDWR, unix.LO_FLAGS_DIRECT_IO)
+	if err != nil {
+		return nil, fmt.Errorf("loop device: %v", err)
+	}
+	return &loop{image: image, device: device}, nil
+}
