@@ -103,6 +103,7 @@ func (ob *observer) observe(ctx context.Context) *observation {
 	ob.machine(o)
 	ob.blockStore(ctx, o)
 	ob.disks(o)
+	ob.volumes(o)
 	ob.tasks.observe(o, ob.cfg.Tasks(), last.dropped)
 	ob.replicas(ctx, o)
 	ob.checkNode(o)
