@@ -76,7 +76,8 @@ func JudgeMachines(nodes []*doctorpb.Facts) (findings []Finding) {
 		}
 		findings = append(findings, faults.or(check.name, check.summary(nodes))...)
 	}
-	return slices.Concat(findings, judgeLimits(nodes), judgeContainment(nodes), judgeIndexing(nodes), judgeWeb(nodes))
+	return slices.Concat(findings, judgeLimits(nodes), judgeContainment(nodes), judgeVolumes(nodes),
+		judgeIndexing(nodes), judgeWeb(nodes))
 }
 
 // judgeWeb has a finding only if a web listener undercuts mode enforce.
@@ -103,14 +104,30 @@ func judgeContainment(nodes []*doctorpb.Facts) []Finding {
 	var faults merger
 	for _, facts := range nodes {
 		for _, gap := range facts.ContainmentGaps {
-			text, advice, _ := strings.Cut(gap, "; ")
-			if advice != "" {
-				advice = strings.ToUpper(advice[:1]) + advice[1:] + "."
-			}
-			faults.add(facts.Node, Finding{Check: check, Level: Warning, Text: text, Advice: advice})
+			faults.add(facts.Node, warningOf(check, gap))
 		}
 	}
 	return faults.or(check, "tasks can be contained, and their disk limited")
+}
+
+// judgeVolumes has a finding only for nodes whose tasks cannot have disks.
+func judgeVolumes(nodes []*doctorpb.Facts) []Finding {
+	var faults merger
+	for _, facts := range nodes {
+		if facts.NoDisks != "" {
+			faults.add(facts.Node, warningOf("volumes", "volumes cannot be disks, because "+facts.NoDisks))
+		}
+	}
+	return faults.findings
+}
+
+// warningOf takes a text of the form "fault; advice".
+func warningOf(check, gap string) Finding {
+	text, advice, _ := strings.Cut(gap, "; ")
+	if advice != "" {
+		advice = strings.ToUpper(advice[:1]) + advice[1:] + "."
+	}
+	return Finding{Check: check, Level: Warning, Text: text, Advice: advice}
 }
 
 // A merger collects the findings of one check, and lists the nodes of equal ones together.

@@ -50,6 +50,9 @@ func TestEachFaultOfAMachineIsNamedWithItsNodes(t *testing.T) {
 		"warning containment [n2 n3] no loop devices": func(f facts) {
 			f.Contains, f.ContainmentGaps = true, []string{"no loop devices; load them"}
 		},
+		"warning volumes [n2 n3] volumes cannot be disks, because mke2fs is missing": func(f facts) {
+			f.NoDisks = "mke2fs is missing; install it"
+		},
 		"warning fuse [n2 n3] a timeout": func(f facts) { f.FuseTimeout = "a timeout; unset it" },
 		"warning updatedb [n2 n3] updatedb lists all of the cluster's files every day": func(f facts) {
 			f.Indexed = true

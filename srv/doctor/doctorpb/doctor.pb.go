@@ -186,6 +186,7 @@ type Facts struct {
 	Indexed            bool                   `protobuf:"varint,17,opt,name=indexed,proto3" json:"indexed,omitempty"`                                          // updatedb is installed, and would walk the mount
 	WebWithoutLogin    bool                   `protobuf:"varint,18,opt,name=web_without_login,json=webWithoutLogin,proto3" json:"web_without_login,omitempty"` // the mode is enforce, and the web listener serves callers who have not signed in
 	Limits             []*Limit               `protobuf:"bytes,19,rep,name=limits,proto3" json:"limits,omitempty"`                                             // since 0.14
+	NoDisks            string                 `protobuf:"bytes,20,opt,name=no_disks,json=noDisks,proto3" json:"no_disks,omitempty"`                            // why its tasks cannot have volumes that are disks: "fault; advice"
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -351,6 +352,13 @@ func (x *Facts) GetLimits() []*Limit {
 		return x.Limits
 	}
 	return nil
+}
+
+func (x *Facts) GetNoDisks() string {
+	if x != nil {
+		return x.NoDisks
+	}
+	return ""
 }
 
 // Limit is one of the kernel's limits, with its present use.
@@ -593,7 +601,7 @@ const file_doctor_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04json\x18\x02 \x01(\bR\x04json\"!\n" +
 	"\vAlertsReply\x12\x12\n" +
-	"\x04text\x18\x01 \x01(\fR\x04text\"\xa7\x05\n" +
+	"\x04text\x18\x01 \x01(\fR\x04text\"\xc2\x05\n" +
 	"\x05Facts\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1b\n" +
 	"\tno_answer\x18\x02 \x01(\tR\bnoAnswer\x12\x17\n" +
@@ -615,7 +623,8 @@ const file_doctor_proto_rawDesc = "" +
 	"\ffuse_timeout\x18\x10 \x01(\tR\vfuseTimeout\x12\x18\n" +
 	"\aindexed\x18\x11 \x01(\bR\aindexed\x12*\n" +
 	"\x11web_without_login\x18\x12 \x01(\bR\x0fwebWithoutLogin\x12+\n" +
-	"\x06limits\x18\x13 \x03(\v2\x13.dc.doctor.v1.LimitR\x06limits\"A\n" +
+	"\x06limits\x18\x13 \x03(\v2\x13.dc.doctor.v1.LimitR\x06limits\x12\x19\n" +
+	"\bno_disks\x18\x14 \x01(\tR\anoDisks\"A\n" +
 	"\x05Limit\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04used\x18\x02 \x01(\x04R\x04used\x12\x10\n" +

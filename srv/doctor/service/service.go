@@ -108,7 +108,7 @@ func (s *Service) Examine(ctx context.Context, req *doctorpb.ExamineRequest) (*d
 		facts.FuseProblem, facts.Indexed = "", false
 	}
 	if s.Tasks != nil {
-		facts.RunsTasks = true
+		facts.RunsTasks, facts.NoDisks = true, s.Tasks.WhyNoDisks()
 		facts.Sandboxes, facts.MissingControllers = s.Tasks.Sandboxes(), s.Tasks.MissingControllers()
 		if facts.Contains = env.Worker || env.Auth.Rules().Enforce(); facts.Contains {
 			facts.ContainmentGaps = s.Tasks.ContainmentGaps()
