@@ -29,6 +29,7 @@ const (
 	rowVolume   = 'X' // <inode>: Volume
 	rowBelow    = 'B' // <directory><inode>: that volume is below it
 	rowLocal    = 'K' // <uid><job name><index><name>: LocalVolume
+	rowDisk     = 'I' // <directory>: Volume
 	rowDeferred = 'P' // <job>: JobsSubmit of an update that waits for its image
 	rowRemoved  = 'G' // <id>: LocalVolume that its node is to delete
 )

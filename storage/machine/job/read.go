@@ -112,7 +112,8 @@ func Expired(r storage.Reader, nowMs int64, limit int) (ids []uint64) {
 	return ids
 }
 
-// Live gives what a scheduler must know, as changes from nothing: settings and nodes, then each job that has not ended.
+// Live gives what a scheduler must know, as changes from nothing: settings and nodes, then each job that has not
+// ended, then the disks.
 func Live(r storage.Reader) iter.Seq[*work.Change] {
 	return func(yield func(*work.Change) bool) {
 		first := &work.Change{Revision: Revision(r), Settings: Settings(r), Locals: localVolumes(r)}
@@ -134,6 +135,11 @@ func Live(r storage.Reader) iter.Seq[*work.Change] {
 				tasks.Tasks = append(tasks.Tasks, decode[work.Tasks](v).Tasks...)
 			}
 			if !yield(c) {
+				return
+			}
+		}
+		for v := range Disks(r, 0) {
+			if !yield(&work.Change{Revision: first.Revision, Disks: []*work.Volume{v}}) {
 				return
 			}
 		}

@@ -26,9 +26,13 @@ func Held(r storage.Reader, v *work.Volume) bool { return Attempt(r, v.Job, v.Ta
 
 // Volumes yields the exclusive volumes in the order of their inodes, from one on.
 func Volumes(r storage.Reader, from uint64) iter.Seq[*work.Volume] {
+	return volumeRows(r, rowVolume, from)
+}
+
+func volumeRows(r storage.Reader, row byte, from uint64) iter.Seq[*work.Volume] {
 	return func(yield func(*work.Volume) bool) {
-		span := under(key(rowVolume))
-		span.Start = key(rowVolume, from)
+		span := under(key(row))
+		span.Start = key(row, from)
 		for _, value := range r.Scan(span) {
 			if !yield(decode[work.Volume](value)) {
 				return
@@ -65,6 +69,10 @@ func (s *step) volumes(c *command.JobsVolumes) error {
 			return dc.Errorf(dc.Again, "job.volumes", "", "another task has taken the volume, or this one has ended")
 		}
 	}
+	if err := s.admitDisks(c); err != nil {
+		return err
+	}
+	s.changeDisks(c)
 	for _, v := range c.Fenced {
 		s.dropVolume(fenced[v.Ino])
 	}
