@@ -25,6 +25,7 @@ type Cell struct {
 	jobs   map[uint64]*Job
 	users  map[uint32]*user
 	locals map[work.LocalKey]*work.LocalVolume
+	disks  diskIndex
 	bands  [leaving + 1]int // tasks, by band
 
 	reservations []*reservation  // the oldest first
@@ -84,6 +85,8 @@ type Job struct {
 	weight   int   // what it adds to user.tasks
 	queuedMs int64 // its place in the queue for reservations
 	lapses   int   // its reservations that have run out since it last started a task
+
+	disks *jobDisks // nil if no version has one
 }
 
 // A Version is a spec that is in use.
@@ -115,13 +118,14 @@ type News struct {
 	Ordered []uint64 // nodes that have something new to do
 	Users   []uint32 // who take less, or may take more
 	Fleet   bool     // nodes have come, gone or changed
+	Disks   bool     // something has changed for a job that has disks
 }
 
 // NewCell makes an empty one.
 func NewCell() *Cell {
 	return &Cell{
 		byID: map[uint64]*Node{}, jobs: map[uint64]*Job{}, users: map[uint32]*user{}, labels: newLabels(),
-		locals: map[work.LocalKey]*work.LocalVolume{}, waiting: map[uint64]*Job{},
+		locals: map[work.LocalKey]*work.LocalVolume{}, waiting: map[uint64]*Job{}, disks: newDiskIndex(),
 	}
 }
 
@@ -172,8 +176,14 @@ func (c *Cell) Update(change *work.Change, news *News) {
 			c.setTask(j, t, news)
 		}
 	}
-	for _, j := range change.Jobs {
-		c.settle(c.jobs[j.Id])
+	for _, record := range change.Jobs {
+		j := c.jobs[record.Id]
+		hadDisks := j.disks != nil
+		c.settle(j)
+		news.Disks = news.Disks || hadDisks || j.disks != nil
+	}
+	for _, v := range change.Disks {
+		c.addHolders(v, news)
 	}
 }
 
@@ -183,8 +193,10 @@ func (c *Cell) settle(j *Job) {
 	if j.user.tasks -= j.weight; j.Ended() {
 		j.user.jobs--
 		delete(c.jobs, j.Id)
+		c.disks.dropJob(j)
 		return
 	}
+	c.disks.indexJob(j, j.latest().Record.Delegation)
 	j.turn, j.weight = turnOf(j), max(int(j.Count), j.latest().Count)
 	j.user.tasks += j.weight
 }
@@ -216,6 +228,7 @@ func (c *Cell) user(uid uint32) *user {
 }
 
 func (c *Cell) setQuotas(quotas []*work.Quota, news *News) {
+	news.Disks = true // see immovable
 	for uid, u := range c.users {
 		u.quota = work.Amount{}
 		note(&news.Users, uid)
@@ -327,7 +340,11 @@ func (c *Cell) setTask(j *Job, is *work.Task, news *News) {
 		n, a := c.byID[was.Node], Allocation{j.Versions[was.Version], was.Index}
 		at := slices.Index(n.Allocations, a)
 		n.Allocations = slices.Delete(n.Allocations, at, at+1)
+		news.Disks = news.Disks || len(c.disks.uses) > 0 && j.user.overQuota() // see immovable
 		c.count(n, a.Version, was, -1, news)
+		if !is.Active() || is.Fence != was.Fence {
+			c.disks.dropHolder(a, was.Fence)
+		}
 		if x := j.user.reservation; x != nil && was.Fence <= x.fence && !is.Active() {
 			x.earlier.Add(-1, a.Version.Need)
 		}

@@ -24,7 +24,12 @@ func (j *Job) moving() bool { return j.Kind == work.Job_SERVICE && j.movers > 0 
 func (r *round) keepPromises(d *demand) {
 	asks := map[*Version]*ask{}
 	for _, t := range d.job.Tasks {
-		if t.Active() && t.Cause == work.Task_MOVED && !r.pinned(d.job, t) {
+		if !t.Active() || t.Cause != work.Task_MOVED || r.pinned(d.job, t) {
+			continue
+		}
+		if g := r.sharedGroup(d.job.allocation(t)); g != nil {
+			r.promiseSharers(d, d.job.allocation(t), g)
+		} else {
 			r.promise(d, asks, t)
 		}
 	}
@@ -53,14 +58,31 @@ func (r *round) promise(d *demand, asks map[*Version]*ask, t *work.Task) bool {
 
 // drain moves as many tasks as the service can do without; of a gang all or none.
 func (r *round) drain(d *demand) {
-	if u := d.job.user; u.used.Share(u.quota) > 1 {
+	if d.job.user.overQuota() {
 		d.wait.Quota, d.notes = true, append(d.notes, "tasks stay on their draining nodes: their owner is over the quota, and could not start them again")
 		return
 	}
 	asks, taken, evictions, claims := map[*Version]*ask{}, len(r.taken), len(r.Plan.Evictions), d.wait.Claims
+	undo := func() {
+		r.giveBack(taken)
+		r.pardon(evictions)
+		d.wait.Claims = claims
+	}
+	d.wait.Disks = d.wait.Disks || d.job.disks != nil
 	for _, t := range d.draining {
+		g := r.sharedGroup(d.job.allocation(t))
 		switch v := d.job.Versions[t.Version]; {
 		case !r.stays(t):
+		case g != nil && (v.Together || !r.closed()):
+			why := r.drainSharers(d, d.job.allocation(t), g)
+			if why == "" {
+				continue
+			}
+			d.notes = append(d.notes, fmt.Sprintf("task %d stays on its draining node: %s", t.Index, why))
+			if v.Together {
+				undo()
+				return
+			}
 		case !v.Together && (d.budget <= 0 && t.ReadyMs != 0 || r.closed()):
 			d.notes = append(d.notes, fmt.Sprintf("task %d stays on its draining node until the others are ready (update.parallel)", t.Index))
 		case r.promise(d, asks, t):
@@ -69,9 +91,7 @@ func (r *round) drain(d *demand) {
 		default:
 			d.notes = append(d.notes, fmt.Sprintf("task %d stays on its draining node: %s", t.Index, r.lack(asks[v])))
 			if v.Together {
-				r.giveBack(taken)
-				r.pardon(evictions)
-				d.wait.Claims = claims
+				undo()
 			}
 			return
 		}

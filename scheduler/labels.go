@@ -123,6 +123,13 @@ func (b bitmap) and(other bitmap) {
 	}
 }
 
+// keepOnly removes all other members than at.
+func (b bitmap) keepOnly(at int) {
+	had := b.has(at)
+	clear(b)
+	b.set(at, had)
+}
+
 func (b bitmap) count() (n int) {
 	for _, word := range b {
 		n += bits.OnesCount64(word)

@@ -76,9 +76,15 @@ func (c *Cell) pinned(j *Job, t *work.Task) bool {
 // findPinned is find for a task that has pins.
 func (r *round) findPinned(a *ask, task uint32, pins []*work.LocalVolume) *Node {
 	n := r.byID[pins[0].Node]
-	switch {
-	case len(pins) > 1 || a.belongsElsewhere(task, n) || !a.eligible.has(n.at):
+	if len(pins) > 1 || a.belongsElsewhere(task, n) || !a.eligible.has(n.at) {
 		return nil
+	}
+	return r.findOn(a, n)
+}
+
+// findOn is find for a task that can run only on n, which is eligible.
+func (r *round) findOn(a *ask, n *Node) *Node {
+	switch {
 	case r.fits(a, n.at):
 		return n
 	case a.Preemptible:

@@ -22,6 +22,7 @@ type ask struct {
 	prey      *prey
 	claims    map[uint32]*Node
 	bound     reservationSet // those that the next task must respect
+	exhausted bool           // a task with disks that could have gone to any node has found none
 }
 
 func (r *round) prepare(a *ask) {
@@ -113,13 +114,21 @@ func (r *round) serve(d *demand, most int) {
 	if served < n && a.HasLocalVolume() {
 		d.wait.Fleet = true // also for the removal of a volume
 	}
-	noRoom := served < n && !a.Job.Kind.PerNode() && !a.HasLocalVolume()
+	if a.HasDisk() { // also for those that are placed: see redirect
+		d.wait.Fleet, d.wait.Disks = d.wait.Fleet || served < n, true
+	}
+	noRoom := served < n && !a.differs()
 	if noRoom && !a.Distinct && !a.Together {
 		r.full[fullClass{a.Class, a.bound}] = true
 	}
 	if n == 0 || len(a.tasks) == 0 || noRoom {
 		d.asks = d.asks[1:]
 	}
+}
+
+// differs tells whether a task may find a node although an earlier one of the ask has not.
+func (a *ask) differs() bool {
+	return a.Job.Kind.PerNode() || a.HasLocalVolume() || a.HasDisk() && !a.exhausted
 }
 
 // allowance is how many more tasks the owner's quota admits, and by which resource.
@@ -149,7 +158,7 @@ func (r *round) place(d *demand, a *ask, tasks []uint32) int {
 			a.bound = r.bound(a.Version) // it depends on the owner's share
 		}
 		n := r.find(a, index)
-		if n == nil && (a.Job.Kind.PerNode() || a.HasLocalVolume()) {
+		if n == nil && a.differs() {
 			continue
 		} else if n == nil {
 			break
@@ -161,6 +170,7 @@ func (r *round) place(d *demand, a *ask, tasks []uint32) int {
 		if r.reserve(a, n); !now || a.Together {
 			claims = append(claims, Claim{index, n.Id})
 		}
+		r.pinOnTrial(Allocation{a.Version, index})
 	}
 	served := len(r.taken) - taken
 	if a.Together && served < len(tasks) {
@@ -189,9 +199,17 @@ func (r *round) reserve(a *ask, n *Node) {
 
 // find gives a node that has room for a task, or will have when tasks there have ended; nil if there is none.
 func (r *round) find(a *ask, index uint32) *Node {
+	if a.HasDisk() {
+		return r.findWithDisks(a, index)
+	}
 	if pins := r.pins(a.Version, index); len(pins) > 0 {
 		return r.findPinned(a, index, pins)
 	}
+	return r.findAnywhere(a, index)
+}
+
+// findAnywhere is find for a task that no volume ties to a node.
+func (r *round) findAnywhere(a *ask, index uint32) *Node {
 	claim := a.claims[index]
 	if claim != nil && (a.Preemptible || !r.obtains(a, claim, 0)) {
 		claim = nil

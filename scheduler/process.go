@@ -37,6 +37,7 @@ type Wait struct {
 	Quota   bool
 	Health  bool
 	Fleet   bool
+	Disks   bool
 	Claims  []Claim // with any, it must be part of every evaluation, to keep others from the room that is being made for it
 	UntilMs int64
 }
@@ -59,12 +60,14 @@ type round struct {
 	packer  packer
 	// outOfTurn: an older version was served at the priority of the latest. Somebody who was turned away may preempt what this plan places.
 	outOfTurn bool
+	diskByUse map[diskUse]*disk
 }
 
 type taking struct {
 	node    *Node
 	version *Version
-	moves   bool // the task counts against its owner's quota already
+	moves   bool       // the task counts against its owner's quota already
+	pinned  []*sharers // whose trial it has set
 }
 
 const maxEvictions = 2 * dc.MaxPlanSteps
@@ -108,6 +111,7 @@ func Process(c *Cell, e Evaluation) Result {
 func newRound(c *Cell, nowMs int64) *round {
 	return &round{
 		Cell: c, Result: Result{Plan: &work.Plan{}}, now: nowMs, evicted: map[uint64]bool{}, full: map[fullClass]bool{},
+		diskByUse: map[diskUse]*disk{},
 	}
 }
 
@@ -118,6 +122,9 @@ func (r *round) giveBack(keep int) {
 	for _, t := range r.taken[keep:] {
 		if r.take(t.node, t.version, -1); t.moves {
 			t.version.Job.user.used.Add(1, t.version.Need)
+		}
+		for _, s := range t.pinned {
+			s.trial = nil
 		}
 	}
 	r.taken = r.taken[:keep]

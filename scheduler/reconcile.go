@@ -73,6 +73,7 @@ func (r *round) reconcile(j *Job) *demand {
 		r.stage(d)
 	}
 	r.trim(d)
+	r.redirect(d)
 	if j.Held != "" {
 		r.reconcileHeld(d)
 		return d

@@ -168,6 +168,15 @@ func (v *review) want(j *Job) *ask {
 	}
 	r.prepare(a)
 	a.eligible = r.eligible(a.Version) // a restart of a daemon moves no reservation
+	if task := (Allocation{a.Version, a.tasks[0]}); r.sharedGroup(task) != nil {
+		pins := r.diskPins(task)
+		if a.Together || len(pins) > 1 {
+			return nil
+		}
+		if len(pins) == 1 {
+			a.eligible.keepOnly(pins[0].node.at)
+		}
+	}
 	return a
 }
 

@@ -40,6 +40,7 @@ func (r *round) roll(d *demand) bool {
 		r.decide(j, decision)
 		return false
 	}
+	s.draining = r.withDrainingSharers(d, s.draining)
 	d.wait.Health = j.updating() || len(s.draining) > 0 || surging
 	budget := spared - s.unwell
 	for _, t := range s.outdated {

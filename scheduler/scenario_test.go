@@ -61,6 +61,8 @@ type stage struct {
 	*cell.World
 	uid uint32
 	out strings.Builder
+
+	untrusted map[uint64]bool // disks, by directory
 }
 
 func (s *stage) say(lines ...string) {
@@ -143,6 +145,10 @@ func (s *stage) do(command string) {
 		})
 	case "pin", "unpin":
 		err = s.local(w[1], w[0] == "pin")
+	case "open":
+		s.openDisks()
+	case "trust":
+		clear(s.untrusted)
 	case "hold":
 		s.Hold(s.Cell.Job(s.Named(w[1]).Id), strings.Join(w[2:], " "))
 	case "obey":
@@ -209,7 +215,7 @@ func number(word string) uint64 { return must(strconv.ParseUint(word, 10, 32)) }
 
 // spec is YAML, so that another count does not make the tasks others, as it does of a script.
 func spec(words []string) string {
-	s := must(jobspec.Parse([]byte("#!/bin/true\n#dc cpu=1 memory=1G name=" + strings.Join(words, " "))))
+	s := must(jobspec.Parse([]byte("#!/bin/true\n#dc cpu=1 memory=1G name=" + withDisks(strings.Join(words, " ")))))
 	s.Script, s.Command = "", []string{"true"}
 	return string(s.YAML())
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
 )
@@ -81,6 +82,7 @@ func (r *round) explain(d *demand) (lines []string) {
 		case allowed == 0 || a.Together && allowed < len(a.tasks):
 			why = fmt.Sprintf("over the quota of user %d, who has %s %s of %s in use", j.Owner.GetUid(), by, by.Format(j.user.used[by]), by.Format(j.user.quota[by]))
 		default:
+			lines = append(lines, r.explainDisks(a)...)
 			if lines = append(lines, r.explainPinned(a)...); len(a.tasks) == 0 {
 				continue
 			}
@@ -106,6 +108,10 @@ func (r *round) lack(a *ask) string {
 	for _, x := range a.requires {
 		before := left.count()
 		left.and(r.matching(x))
+		if x == (jobspec.Constraint{Label: jobspec.DisksLabel, Op: "==", Value: "true"}) {
+			say(before-left.count(), "that cannot have disks (no root, loop device or mkfs.ext4; see `dcctl doctor`)")
+			continue
+		}
 		say(before-left.count(), "without %s", x)
 	}
 	c := r.census(a, left)
@@ -225,6 +231,8 @@ func Rehearse(c *Cell, owner *work.Owner, spec *work.Version, nowMs int64) (line
 	if v.Kind != work.Job_CRON {
 		j.Kind = v.Kind
 	}
+	c.disks.indexJob(j, spec.Delegation)
+	defer c.disks.dropJob(j)
 	r := newRound(c, nowMs)
 	defer r.giveBack(0)
 	d := r.reconcile(j)

@@ -23,7 +23,7 @@ type Broker struct {
 	sleepers                map[uint64]sleeper
 	classes                 map[string]*class
 	users                   map[uint32]set
-	fleet                   set
+	fleet, disks            set
 	claims                  map[uint64][]scheduler.Claim // of the jobs that wait for victims
 	alarms                  []alarm                      // the earliest first
 }
@@ -52,7 +52,7 @@ func (a alarm) compare(b alarm) int {
 func New() *Broker {
 	return &Broker{
 		Cell: scheduler.NewCell(), ready: set{}, pressed: set{}, roomier: set{}, fleet: set{}, claims: map[uint64][]scheduler.Claim{},
-		sleepers: map[uint64]sleeper{}, classes: map[string]*class{}, users: map[uint32]set{},
+		sleepers: map[uint64]sleeper{}, classes: map[string]*class{}, users: map[uint32]set{}, disks: set{},
 	}
 }
 
@@ -77,7 +77,19 @@ func (b *Broker) Hold(j *scheduler.Job, reason string) {
 	if j.Held != reason {
 		j.Held = reason
 		b.wake(j.Id)
+		b.wakeAll(b.disks)
 	}
+}
+
+// NoteDisk takes in where a source of a job leads, and tells whether that may call for a plan.
+func (b *Broker) NoteDisk(j *scheduler.Job, source string, found scheduler.FoundDisk) bool {
+	var news scheduler.News
+	b.Cell.NoteDisk(j, source, found, &news)
+	if news.Disks {
+		b.wake(j.Id)
+	}
+	b.hear(&news)
+	return news.Disks
 }
 
 func (b *Broker) hear(news *scheduler.News) {
@@ -91,6 +103,9 @@ func (b *Broker) hear(news *scheduler.News) {
 	}
 	for _, uid := range news.Users {
 		b.wakeAll(b.users[uid])
+	}
+	if news.Disks {
+		b.wakeAll(b.disks)
 	}
 	if news.Fleet {
 		b.wakeAll(b.fleet)
@@ -201,6 +216,9 @@ func (b *Broker) sleep(w scheduler.Wait) {
 		}
 		b.users[uid][w.Job] = struct{}{}
 	}
+	if w.Disks {
+		b.disks[w.Job] = struct{}{}
+	}
 	if w.Fleet {
 		b.fleet[w.Job] = struct{}{}
 	}
@@ -228,6 +246,7 @@ func (b *Broker) wake(id uint64) {
 	delete(b.sleepers, id)
 	delete(b.users[s.uid], id)
 	delete(b.fleet, id)
+	delete(b.disks, id)
 	for _, v := range s.Room {
 		if c := b.classes[v.Class]; c != nil {
 			if delete(c.jobs, id); len(c.jobs) == 0 {
