@@ -14,6 +14,7 @@ import (
 	"missingos/scheduler"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
+	"missingos/srv/dc/file"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
@@ -24,12 +25,16 @@ import (
 
 // Files is what volumes need of /dc/data (docs/design/volumes.md).
 type Files struct {
-	// Resolve finds or creates a source, as ctx's principal.
+	// Resolve finds or creates a source, and the image of a disk, as ctx's principal.
 	Resolve func(context.Context, work.Source) (*work.Volume, error)
 	// RaiseFences returns when every data group refuses the tokens below these.
 	RaiseFences func(context.Context, []dc.Fence) error
 	// RollingBack, if set, tells whether a rollback is changing a volume.
 	RollingBack func(context.Context, *work.Volume) (bool, error)
+	// StatImage reads the attributes of a disk's image. AttachDisk gives it to a node, or returns dc.Conflict if its
+	// token is no longer was. Both act as this node's daemon.
+	StatImage  func(context.Context, file.Ino) (file.Attr, error)
+	AttachDisk func(ctx context.Context, image file.Ino, was uint64, node dc.NodeID, worker bool) (file.Attr, error)
 	// OwnDir creates a directory for a user, or checks that it is theirs. FS reads as ctx's principal. Both are for the
 	// stores of images.
 	OwnDir func(ctx context.Context, path string, uid, gid, mode uint32) error
@@ -51,13 +56,15 @@ type volumeWait struct {
 
 // A volumeRequest is what an attempt needs.
 type volumeRequest struct {
-	holder  *work.Volume // the fields that describe the attempt
-	who     dc.Principal
-	sources []work.Source
+	holder    *work.Volume // the fields that describe the attempt
+	who       dc.Principal
+	node      uint64
+	sources   []work.Source
+	positions []uint32 // of the sources among the volumes of the spec
 }
 
-// OpenVolumes finds the volumes of an attempt, and makes it the holder of the exclusive ones. After a short wait it
-// returns dc.Again while another task holds one.
+// OpenVolumes finds the volumes of an attempt, and makes it the holder of the exclusive ones and the disks. After a
+// short wait it returns dc.Again while another task holds one.
 func (s *Service) OpenVolumes(ctx context.Context, r *dcpb.JobsOpenVolumesRequest) (*dcpb.JobsVolumes, error) {
 	const op = "job.volumes"
 	t, node, err := s.agent(op, r.Header)
@@ -100,7 +107,7 @@ func (t *term) volumeRequestLocked(node uint64, r *dcpb.JobsOpenVolumesRequest) 
 	if slow := j.Stages.BackupOf(r.Task); slow != 0 {
 		index = int(slow)
 	}
-	q := &volumeRequest{who: placed(version).Principal(), holder: &work.Volume{
+	q := &volumeRequest{node: node, who: placed(version).Principal(), holder: &work.Volume{
 		Job: j.Id, Task: r.Task, Fence: r.Fence, JobName: j.Name, Uid: j.Owner.GetUid(), Node: n.Name,
 	}}
 	env := map[string]string{"DC_INDEX": strconv.Itoa(index), "DC_JOB": j.Name, "DC_NODE": n.Name}
@@ -108,45 +115,71 @@ func (t *term) volumeRequestLocked(node uint64, r *dcpb.JobsOpenVolumesRequest) 
 	if version.Record.ByRoot { // otherwise the node has no say in it
 		uid = r.User.GetUid()
 	}
-	for _, v := range version.Volumes {
+	for i, v := range version.Volumes {
 		if v.Source != "" {
 			q.sources = append(q.sources, work.Source{
 				Path: strings.TrimPrefix(v.SourceFor(env), jobspec.DataPath), ReadOnly: v.ReadOnly,
 				Exclusive: v.Exclusive, UID: uid, GID: r.User.GetGid(), Groups: r.User.GetGroups(),
+				Disk: v.DiskMiB > 0,
 			})
+			q.positions = append(q.positions, uint32(i))
 		}
 	}
 	return q, nil
 }
 
-func (t *term) openVolumes(ctx context.Context, q *volumeRequest) (all []*work.Volume, _ error) {
-	var exclusive, earlier []*work.Volume
+func (t *term) openVolumes(ctx context.Context, q *volumeRequest) ([]*work.Volume, error) {
+	all, err := t.resolveVolumes(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	var earlier []*work.Volume
+	take := &command.JobsVolumes{} // all at once, so that no task holds one while it waits for another
+	for i, v := range all {
+		switch source := q.sources[i]; {
+		case source.Disk:
+			record, err := t.awaitDisk(ctx, q, i, v)
+			if err != nil {
+				return nil, err
+			}
+			take.TakeDisks = append(take.TakeDisks, record)
+		case source.Exclusive:
+			others, err := t.awaitFree(ctx, q, source, v)
+			if err == nil {
+				err = t.awaitRollback(ctx, q, v)
+			}
+			if err != nil {
+				return nil, err
+			}
+			take.Take, earlier = append(take.Take, v), append(earlier, others...)
+		}
+	}
+	if len(take.Take)+len(take.TakeDisks) == 0 {
+		return all, nil
+	}
+	if err := t.revokeVolumes(ctx, earlier); err != nil {
+		return nil, err
+	}
+	if err := t.proposeVolumes(ctx, take); err != nil {
+		return nil, err
+	}
+	return all, t.confirmVolumes(ctx, q, all)
+}
+
+func (t *term) resolveVolumes(ctx context.Context, q *volumeRequest) (all []*work.Volume, _ error) {
 	for _, source := range q.sources {
 		v, err := t.cfg.Files.Resolve(dc.WithPrincipal(ctx, q.who), source)
+		if source.Disk && ctx.Err() == nil && !errors.Is(err, dc.Unavailable) {
+			t.noteDisk(q, source, v)
+		}
 		if err != nil {
 			return nil, dc.Errorf(dc.KindOf(err), "", "", "volume %s%s: %w", jobspec.DataPath, source.Path, err)
 		}
 		h := q.holder
 		v.Job, v.Task, v.Fence, v.JobName, v.Uid, v.Node = h.Job, h.Task, h.Fence, h.JobName, h.Uid, h.Node
-		if all = append(all, v); !source.Exclusive {
-			continue
-		}
-		others, err := t.awaitFree(ctx, q, source, v)
-		if err == nil {
-			err = t.awaitRollback(ctx, q, v)
-		}
-		if err != nil {
-			return nil, err
-		}
-		exclusive, earlier = append(exclusive, v), append(earlier, others...)
+		all = append(all, v)
 	}
-	if len(exclusive) == 0 {
-		return all, nil
-	}
-	if err := t.transferVolumes(ctx, earlier, exclusive); err != nil {
-		return nil, err
-	}
-	return all, t.confirmVolumes(ctx, q, all)
+	return all, nil
 }
 
 // awaitFree returns the records that overlap v, if none of them is held. Otherwise it waits briefly for news of the
@@ -187,13 +220,9 @@ func describeHolder(v *work.Volume) string {
 	return fmt.Sprintf("task %d of job %s on %s", v.Task, v.JobName, v.Node)
 }
 
-// transferVolumes fences earlier holders, which must have left their nodes, and then replaces their records.
-func (t *term) transferVolumes(ctx context.Context, earlier, take []*work.Volume) error {
+// revokeVolumes fences earlier holders, which must have left their nodes, and then removes their records.
+func (t *term) revokeVolumes(ctx context.Context, earlier []*work.Volume) error {
 	ctx = replica.Freeing(dc.WithPrincipal(ctx, dc.System(0)))
-	propose := func(c *command.JobsVolumes) error {
-		_, err := t.do(ctx, t.replica.NewID(), &command.JobsCommand{Op: &command.JobsCommand_Volumes{Volumes: c}})
-		return err
-	}
 	for some := range slices.Chunk(earlier, dc.MaxScanPage) {
 		var fences []dc.Fence
 		c := &command.JobsVolumes{}
@@ -203,14 +232,17 @@ func (t *term) transferVolumes(ctx context.Context, earlier, take []*work.Volume
 		if err := t.cfg.Files.RaiseFences(ctx, fences); err != nil {
 			return dc.Errorf(dc.Unavailable, "job.volumes", "", "fence the last holder: %v", err)
 		}
-		if err := propose(c); err != nil {
+		if err := t.proposeVolumes(ctx, c); err != nil {
 			return err
 		}
 	}
-	if len(take) == 0 {
-		return nil
-	}
-	return propose(&command.JobsVolumes{Take: take})
+	return nil
+}
+
+func (t *term) proposeVolumes(ctx context.Context, c *command.JobsVolumes) error {
+	ctx = replica.Freeing(dc.WithPrincipal(ctx, dc.System(0)))
+	_, err := t.do(ctx, t.replica.NewID(), &command.JobsCommand{Op: &command.JobsCommand_Volumes{Volumes: c}})
+	return err
 }
 
 func (t *term) noteWait(q *volumeRequest, why string) {
@@ -234,6 +266,9 @@ func (t *term) volumeWaitsLocked(j *scheduler.Job) (lines []string) {
 func (s *Service) Volumes(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsVolumes, error) {
 	if q.Name == "local" {
 		return s.listLocal(ctx, q)
+	}
+	if q.Name == "disks" {
+		return s.listDisks(ctx, q)
 	}
 	if q.Name == "held" {
 		return s.listHeld(ctx, q)
@@ -267,7 +302,7 @@ func (c *Config) admitVolume(p dc.Principal, verb dc.Verb, v *work.Volume) error
 	return nil
 }
 
-// RemoveVolume fences the last holder of an exclusive volume and removes its record.
+// RemoveVolume fences the last holder of an exclusive volume and removes its record, or that of a disk.
 func (s *Service) RemoveVolume(ctx context.Context, r *dcpb.JobsRemoveVolumeRequest) (*dcpb.JobsText, error) {
 	const op = "volume.rm"
 	t, p, err := s.admit(op, r.Header)
@@ -277,8 +312,11 @@ func (s *Service) RemoveVolume(ctx context.Context, r *dcpb.JobsRemoveVolumeRequ
 	if !strings.HasPrefix(string(r.Path), "/") {
 		return &dcpb.JobsText{}, t.removeLocal(ctx, p, string(r.Path))
 	}
-	var found []*work.Volume // several, if directories were replaced
-	err = t.replica.View(ctx, func(rd storage.Reader) error {
+	var found, disks []*work.Volume // several, if directories were replaced
+	err = t.replica.View(ctx, func(rd storage.Reader) (err error) {
+		if disks, err = s.cfg.removableDisks(rd, p, string(r.Path)); err != nil {
+			return err
+		}
 		for v := range job.Volumes(rd, 0) {
 			if string(v.Path) != string(r.Path) || s.cfg.admitVolume(p, dc.VerbRead, v) != nil {
 				continue
@@ -290,15 +328,18 @@ func (s *Service) RemoveVolume(ctx context.Context, r *dcpb.JobsRemoveVolumeRequ
 				return dc.Errorf(dc.Busy, op, string(r.Path), "%s holds it; stop that job first", describeHolder(v))
 			}
 		}
-		if len(found) == 0 {
+		if len(found)+len(disks) == 0 {
 			return dc.Errorf(dc.NotFound, op, string(r.Path), "there is no such volume; see dcctl volume ls")
 		}
 		return nil
 	})
+	if err == nil {
+		err = t.forgetDisks(ctx, disks)
+	}
 	if err != nil {
 		return nil, err
 	}
-	return &dcpb.JobsText{}, t.transferVolumes(ctx, found, nil)
+	return &dcpb.JobsText{}, t.revokeVolumes(ctx, found)
 }
 
 // sweepVolumes removes the records of jobs that have been purged, and forgets old waits.
@@ -318,7 +359,7 @@ func (t *term) sweepVolumes(ctx context.Context) {
 		})
 		if err == nil {
 			bounded, cancel := context.WithTimeout(ctx, sweepVolumesEvery)
-			err = t.transferVolumes(bounded, unused, nil)
+			err = errors.Join(t.sweepDisks(bounded), t.revokeVolumes(bounded, unused))
 			cancel()
 		}
 		if err != nil && ctx.Err() == nil {

@@ -1,8 +1,10 @@
 package job
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
@@ -11,7 +13,7 @@ import (
 	"missingos/storage/machine/job"
 )
 
-// Holders of exclusive volumes and rollbacks of directories exclude each other (docs/design/snapshots.md#rollback).
+// Rollbacks and the holders of exclusive volumes or disks exclude each other (docs/design/snapshots.md#rollback).
 
 // awaitRollback returns dc.Again, after a short wait, while a rollback is changing v.
 func (t *term) awaitRollback(ctx context.Context, q *volumeRequest, v *work.Volume) error {
@@ -21,7 +23,11 @@ func (t *term) awaitRollback(ctx context.Context, q *volumeRequest, v *work.Volu
 	if running, err := t.cfg.Files.RollingBack(ctx, v); err != nil || !running {
 		return err
 	}
-	why := fmt.Sprintf("waits for the exclusive volume %s: a rollback is changing it", v.Path)
+	what := "exclusive volume"
+	if v.Image != 0 {
+		what = "disk"
+	}
+	why := fmt.Sprintf("waits for the %s %s: a rollback is changing it", what, v.Path)
 	t.noteWait(q, why)
 	t.await(ctx, nil, holdFor/2)
 	return dc.Errorf(dc.Again, "job.volumes", "", "the task %s", why)
@@ -31,7 +37,7 @@ func (t *term) awaitRollback(ctx context.Context, q *volumeRequest, v *work.Volu
 // still run, or have replaced a source.
 func (t *term) confirmVolumes(ctx context.Context, q *volumeRequest, found []*work.Volume) error {
 	for i, source := range q.sources {
-		if !source.Exclusive {
+		if !source.Exclusive && !source.Disk {
 			continue
 		}
 		if err := t.awaitRollback(ctx, q, found[i]); err != nil {
@@ -41,7 +47,7 @@ func (t *term) confirmVolumes(ctx context.Context, q *volumeRequest, found []*wo
 		if err != nil {
 			return err
 		}
-		if now.Ino != found[i].Ino {
+		if now.Ino != found[i].Ino || now.Image != found[i].Image || now.Untrusted != found[i].Untrusted {
 			return dc.Errorf(dc.Again, "job.volumes", string(now.Path), "the source has just been replaced")
 		}
 	}
@@ -65,6 +71,10 @@ func (s *Service) listHeld(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsVo
 				break
 			}
 		}
+		// A disk comes first, so that a page that ends within an inode has the record that excuses no caller.
+		all := append(s.cfg.heldDisks(rd, p, q.From), list.Volumes...)
+		slices.SortStableFunc(all, func(a, b *work.Volume) int { return cmp.Compare(a.Ino, b.Ino) })
+		list.Volumes = all[:min(len(all), volumesPage)]
 		return nil
 	})
 }

@@ -143,6 +143,9 @@ func checkAgentCalls(t *testing.T, w *workerWorld) {
 		{"another node's task", w.idle, dcpb.Jobs_OpenVolumes_FullMethodName, &dcpb.JobsOpenVolumesRequest{
 			Job: w.jobID, Fence: tasks[0].Fence,
 		}, refused},
+		{"another node's disk", w.idle, dcpb.Jobs_AttachDisk_FullMethodName, &dcpb.JobsAttachDiskRequest{
+			Job: w.jobID, Fence: tasks[0].Fence, Image: 1,
+		}, refused},
 		{"a node", w.idle, dcpb.Jobs_Placed_FullMethodName, &dcpb.JobsPlacedRequest{Nodes: []uint64{2}}, succeeds},
 	})
 	if j, err := jobs.Job(ctx, w.jobID); err != nil || j.Failed > 0 {

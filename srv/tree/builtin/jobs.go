@@ -15,6 +15,7 @@ import (
 	"missingos/srv/client"
 	"missingos/srv/data"
 	"missingos/srv/dc"
+	"missingos/srv/dc/file"
 	"missingos/srv/dc/work"
 	"missingos/srv/debug/when"
 	"missingos/srv/job"
@@ -72,9 +73,14 @@ func (b *set) jobsTree() tree.Tree {
 func (b *set) volumeFiles(env *tree.Env) job.Files {
 	return job.Files{
 		Resolve: func(ctx context.Context, s work.Source) (*work.Volume, error) {
-			who, _ := dc.PrincipalOf(ctx)
-			who.Node = env.Node
-			return b.files.Volume(dc.WithPrincipal(ctx, who), s)
+			return b.resolveVolume(ctx, env.Node, s)
+		},
+		StatImage: func(ctx context.Context, image file.Ino) (file.Attr, error) {
+			// Asking for access keeps the answer from coming out of the cache.
+			return b.data.Stat(dc.WithPrincipal(ctx, dc.System(env.Node)), image, uint32(file.MayRead))
+		},
+		AttachDisk: func(ctx context.Context, image file.Ino, was uint64, n dc.NodeID, worker bool) (file.Attr, error) {
+			return b.files.AttachDisk(dc.WithPrincipal(ctx, dc.System(env.Node)), image, was, n, worker)
 		},
 		RaiseFences: func(ctx context.Context, f []dc.Fence) error { return data.RaiseFences(ctx, b.data, f) },
 		RollingBack: b.files.RollingBack,

@@ -1,0 +1,49 @@
+package builtin
+
+import (
+	"context"
+	"errors"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dc/work"
+)
+
+// resolveVolume finds or creates the source of a volume, and the image of a disk, for the job in ctx.
+func (b *set) resolveVolume(ctx context.Context, node dc.NodeID, s work.Source) (*work.Volume, error) {
+	who, _ := dc.PrincipalOf(ctx)
+	who.Node = node
+	v, err := b.files.Volume(dc.WithPrincipal(ctx, who), s)
+	switch {
+	case err != nil:
+		return nil, err
+	case !s.Disk && (s.ReadOnly || !v.Dir):
+		return v, nil
+	case !s.Disk:
+		return v, b.checkNoDisk(dc.WithPrincipal(ctx, dc.System(node)), file.Ino(v.Ino))
+	case !v.Dir:
+		return nil, dc.Errorf(dc.NotDir, "", "", "the source of a disk is the directory that holds its image")
+	}
+	if who.UID != s.UID { // root's rights would give this user any disk to which they can make the path lead
+		who.UID, who.GID, who.Groups = s.UID, s.GID, s.Groups
+	}
+	image, err := b.files.DiskImage(dc.WithPrincipal(ctx, who), file.Ino(v.Ino))
+	if err != nil {
+		return nil, err
+	}
+	v.Image, v.DiskBytes, v.UsedBytes = uint64(image.Ino), image.Size, image.Allocated
+	v.Untrusted = image.Disk.Untrusted
+	return v, nil
+}
+
+// checkNoDisk refuses a directory that holds a disk. A database would not find its files there, and start empty.
+func (b *set) checkNoDisk(ctx context.Context, dir file.Ino) error {
+	a, err := b.data.Lookup(ctx, dir, file.DiskImage)
+	if err == nil && a.Disk.Image {
+		return dc.Errorf(dc.Invalid, "", "", "it holds a disk, whose files the task would not see; add `disk: SIZE`")
+	}
+	if errors.Is(err, dc.NotFound) {
+		return nil
+	}
+	return err
+}
