@@ -113,6 +113,8 @@ func actions() []action {
 		{"snapshot", "NAME", (*FS).takeSnapshot},
 		{"drop-snapshot", "NAME", (*FS).dropSnapshot},
 		{"rollback", "NAME", (*FS).rollBack},
+		{"trust-disk", "", (*FS).trustDisk},
+		{"restore-disk", "NAME [new] [untrusted]", (*FS).restoreDisk},
 	}
 }
 

@@ -23,6 +23,9 @@ type diskRig struct {
 }
 
 func newDiskRig(t *testing.T, opts ...datatest.Option) *diskRig {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
 	r := &diskRig{T: t, c: datatest.New(t, 3, append(opts, datatest.LongLeases())...)}
 	for i, root := range []*string{&r.a, &r.b} {
 		dir, fs := mountRoom(t, r.c.Files(dc.NodeID(i+1)), dc.NodeID(i+1))

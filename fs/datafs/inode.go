@@ -188,7 +188,7 @@ func (n *inode) sawLocked(a file.Attr) file.Attr {
 		n.content = nil
 	}
 	pending := n.counted
-	if pending == 0 {
+	if pending == 0 || n.refusesLocked(n.fence) {
 		return a
 	}
 	if n.writer.UID != 0 { // as the machine will when it is published
@@ -265,6 +265,9 @@ func (n *inode) takeLost(f dc.Fence) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	err := n.lost[f]
+	if err != nil && file.DiskToken(f, n.ino) != 0 { // no other call of the holder may succeed after one was told
+		return err
+	}
 	if f.IsZero() || err != nil && dc.KindOf(err) != dc.Stale {
 		delete(n.lost, f)
 	}

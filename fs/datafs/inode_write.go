@@ -54,6 +54,9 @@ func (n *inode) writeFrom(
 		if taken {
 			break
 		}
+		if err := n.checkDiskWriter(fence); err != nil {
+			return err
+		}
 		if err := n.makeRoom(ctx, &waited); err != nil && dc.KindOf(err) != dc.Stale { // takeLost reports that
 			return err
 		}
@@ -90,7 +93,7 @@ func (n *inode) take(
 	if h.losses != n.losses || n.counted > 0 && (n.counted+int64(len(p)) > maxInodeDirty || n.fence != fence) {
 		return false
 	}
-	if !n.joinsLocked(who, h) {
+	if !n.joinsLocked(who, h) || n.refusesLocked(fence) {
 		return false
 	}
 	grows := at.appending || at.off+int64(len(p)) > max(n.last.Size, n.dirty.end(), n.flushing.end())

@@ -61,10 +61,10 @@ func (n *inode) publish(ctx context.Context) error {
 }
 
 // failed looks at why publishing failed: if the file is gone for good, or the lock that it was written under, its data is too.
-// So is that of a writer who has lost the permission.
+// So is that of a writer who has lost the permission, or whose file has become the image of a disk.
 func (n *inode) failed(ctx context.Context, err error) error {
 	writer, _ := dc.PrincipalOf(ctx)
-	refused := dc.KindOf(err) == dc.Denied && n.fs.mayBeRefused(writer)
+	refused := dc.KindOf(err) == dc.Denied && n.fs.mayBeRefused(writer) || dc.KindOf(err) == dc.NotOwner
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if dc.KindOf(err) != dc.Stale && !refused {

@@ -33,6 +33,9 @@ func (n *inode) look(ctx context.Context, off, end int64) (*view, error) {
 			v := &view{content: c, localTo: max(n.dirty.end(), n.flushing.end())}
 			v.local = []buffer{n.flushing.cut(off, end), n.dirty.cut(off, end)}
 			v.tail = append(append(v.tail, n.flushingTail...), n.tail...)
+			if n.refusesLocked(n.fence) {
+				v = &view{content: c}
+			}
 			n.mu.Unlock()
 			return v, nil
 		}

@@ -3,6 +3,7 @@ package datafs
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	"missingos/fs/synth"
 	"missingos/srv/dc"
@@ -55,7 +56,7 @@ func (f *FS) configure(ctx context.Context, dir file.Ino, change file.Settings) 
 // showSettings gives the content of a directory's ctl file, which changes no setting when it is written back.
 func (f *FS) showSettings(ctx context.Context, dir file.Ino, commands []synth.Command) (text []byte, _ error) {
 	for _, c := range commands {
-		text = fmt.Appendf(text, "# %s %s\n", c.Name, c.Usage)
+		text = fmt.Appendf(text, "# %s\n", strings.TrimSpace(c.Name+" "+c.Usage))
 	}
 	var own file.Settings
 	effective, err := file.Effective(dir, func(ino file.Ino) (file.Attr, error) {

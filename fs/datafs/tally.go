@@ -23,11 +23,15 @@ func (f *FS) tallyFile(key string, dir file.Ino, form func([]synth.Pair) []byte)
 		if err != nil {
 			return nil, err
 		}
+		disk, err := f.diskStatus(dc.WithPrincipal(ctx, who), dir)
+		if err != nil {
+			return nil, err
+		}
 		tallier := f.cfg.Service.Tally(dir, who.UID == 0 && !synth.Privileged(ctx))
 		if a.Quotas.Has(dir) {
 			tallier = &quotaTallier{Tallier: tallier, fs: f, dir: dir}
 		}
-		return &tallySource{Tallier: tallier, who: who, form: form}, nil
+		return &tallySource{Tallier: tallier, who: who, form: form, disk: disk}, nil
 	}
 	return synth.Stream(key, synth.StreamSpec{Open: open, Repeatable: true})
 }
@@ -36,6 +40,7 @@ type tallySource struct {
 	file.Tallier
 	who  dc.Principal
 	form func([]synth.Pair) []byte
+	disk []synth.Pair
 	told bool
 }
 
@@ -59,5 +64,5 @@ func (s *tallySource) Next(ctx context.Context) ([]byte, error) {
 	if q, ok := s.Tallier.(*quotaTallier); ok {
 		pairs = append(pairs, q.pairs()...)
 	}
-	return s.form(pairs), nil
+	return s.form(append(pairs, s.disk...)), nil
 }

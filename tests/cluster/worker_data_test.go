@@ -54,6 +54,7 @@ func init() {
 		f := newWorkerFiles(t, w)
 		f.reads()
 		f.clones()
+		f.disks()
 		f.snapshots()
 		f.changes()
 		f.jobsDir()

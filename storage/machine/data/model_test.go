@@ -34,6 +34,7 @@ type world struct {
 type model struct {
 	data  []byte
 	links int
+	disk  file.Disk
 }
 
 func newWorld() *world {
@@ -124,6 +125,8 @@ func (w *world) link(t *rapid.T) {
 	switch {
 	case w.files[ino].links == 0:
 		wantKind(t, err, dc.NotFound)
+	case w.files[ino].disk.Image:
+		wantKind(t, err, dc.NotOwner)
 	case exists:
 		wantKind(t, err, dc.Exists)
 	default:
@@ -254,15 +257,15 @@ func (w *world) block(data []byte) *command.DataLocation {
 
 func (w *world) write(t *rapid.T) {
 	ino, off := w.anyFile(t), rapid.Int64Range(0, 40_000).Draw(t, "offset")
+	writer := w.files[ino].anyWriter(t)
 	if rapid.Bool().Draw(t, "inline") {
 		p := w.bytes(t, dc.InlineFileBytes)
 		_, err := w.do(&command.DataCommand{Op: &command.DataCommand_Commit{Commit: &command.DataCommit{
-			Ino: uint64(ino), HasInline: true, InlineOff: off, Inline: p,
+			Ino: uint64(ino), HasInline: true, InlineOff: off, Inline: p, Disk: writer,
 		}}})
-		if errors.Is(err, dc.Conflict) {
+		if errors.Is(err, dc.Conflict) || !w.files[ino].takes(t, writer, err) {
 			return
 		}
-		wantKind(t, err, nil)
 		w.files[ino].write(off, p)
 		return
 	}
@@ -279,8 +282,11 @@ func (w *world) write(t *rapid.T) {
 	if hole {
 		c.Pieces = append(c.Pieces, &command.DataPiece{Off: off + 5, Len: 100})
 	}
+	c.Disk = writer
 	_, err := w.do(&command.DataCommand{Op: &command.DataCommand_Commit{Commit: c}})
-	wantKind(t, err, nil)
+	if !w.files[ino].takes(t, writer, err) {
+		return
+	}
 	w.files[ino].write(off, p)
 	w.files[ino].write(off+int64(len(p))+77, q)
 	if hole {
@@ -307,10 +313,9 @@ func (w *world) appendTo(t *rapid.T) {
 		c.Inline, c.Block = nil, w.block(slices.Concat(run, p))
 	}
 	res, err := w.do(&command.DataCommand{Op: &command.DataCommand_Append{Append: c}})
-	if c.Inline != nil && errors.Is(err, dc.Conflict) {
+	if c.Inline != nil && errors.Is(err, dc.Conflict) || !m.takes(t, nil, err) {
 		return
 	}
-	wantKind(t, err, nil)
 	if res.Offset != int64(len(m.data)) {
 		t.Fatalf("appended at %d, want %d", res.Offset, len(m.data))
 	}
@@ -320,8 +325,10 @@ func (w *world) appendTo(t *rapid.T) {
 func (w *world) truncate(t *rapid.T) {
 	ino, size := w.anyFile(t), rapid.Int64Range(0, 60_000).Draw(t, "size")
 	_, err := w.do(&command.DataCommand{Op: &command.DataCommand_SetAttr{SetAttr: &command.DataSetAttr{Ino: uint64(ino), Size: &size}}})
-	wantKind(t, err, nil)
 	m := w.files[ino]
+	if !m.takes(t, nil, err) {
+		return
+	}
 	if size < int64(len(m.data)) {
 		m.data = m.data[:size:size]
 	} else {
@@ -381,6 +388,9 @@ func (w *world) checkFile(t *rapid.T, rd storage.Reader, ino file.Ino, m *model,
 	}
 	if int(in.Nlink) != m.links || in.Size != int64(len(m.data)) {
 		t.Fatalf("%s has %d links and %d bytes, want %d and %d", ino, in.Nlink, in.Size, m.links, len(m.data))
+	}
+	if got := diskOf(in); got != m.disk {
+		t.Fatalf("%s has the mark %+v, want %+v", ino, got, m.disk)
 	}
 	ext, _ := Extents(rd, &command.DataInode{Ino: in.Ino, Extents: 1}, 0, 1<<20) // whatever the inode says of their number
 	checkInline(t, rd, ino, ext)

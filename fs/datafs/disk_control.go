@@ -1,0 +1,81 @@
+package datafs
+
+import (
+	"cmp"
+	"context"
+	"errors"
+
+	"missingos/fs/synth"
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+// trustDisk runs the command trust-disk.
+func (f *FS) trustDisk(ctx context.Context, dir file.Ino, args []string) error {
+	if len(args) != 0 {
+		return expected("no arguments")
+	}
+	ino, err := f.prepareMark(ctx, dir, file.DiskImage)
+	if err == nil {
+		_, err = f.disks.TrustDisk(ctx, ino)
+	}
+	return dc.Wrap(err, "trust-disk", "")
+}
+
+// restoreDisk runs the command restore-disk, with which `dcctl backup restore` gives a file the mark that it had.
+func (f *FS) restoreDisk(ctx context.Context, dir file.Ino, args []string) error {
+	name, err := oneName(args[:min(len(args), 1)])
+	if err != nil {
+		return err
+	}
+	var was file.Disk
+	for _, word := range args[1:] {
+		switch word {
+		case "new":
+			was.New = true
+		case "untrusted":
+			was.Untrusted = true
+		default:
+			return expected("new or untrusted after the name")
+		}
+	}
+	ino, err := f.prepareMark(ctx, dir, name)
+	if err == nil {
+		_, err = f.disks.RestoreDisk(ctx, ino, was)
+	}
+	return dc.Wrap(err, "restore-disk", "")
+}
+
+// prepareMark finds a file for an administrator, and commits what this node has written to it.
+func (f *FS) prepareMark(ctx context.Context, dir file.Ino, name string) (file.Ino, error) {
+	if who, _ := dc.PrincipalOf(ctx); !who.Privileged() || who.Job != "" || f.cfg.Worker {
+		return 0, dc.Errorf(dc.Denied, "", "", "only an administrator may, on a full member and outside tasks")
+	}
+	change := file.Access{Ino: dir, Name: name, Want: file.MayWrite} // a login may be limited to other paths
+	if err := cmp.Or(f.checkDisks(), f.permit(ctx, change)); err != nil {
+		return 0, err
+	}
+	a, err := f.cfg.Service.Lookup(ctx, dir, name)
+	if err != nil {
+		return 0, err
+	}
+	if err := f.publishDirty(ctx); err != nil {
+		return 0, err
+	}
+	return a.Ino, f.commitDeferred(ctx)
+}
+
+// diskStatus returns the lines of a directory's .dc/stat about its image, if it has one.
+func (f *FS) diskStatus(ctx context.Context, dir file.Ino) ([]synth.Pair, error) {
+	a, err := f.cfg.Service.Lookup(ctx, dir, file.DiskImage)
+	if errors.Is(err, dc.NotFound) {
+		return nil, nil
+	} else if err != nil || !a.Disk.Image {
+		return nil, err
+	}
+	return []synth.Pair{
+		{Key: "disk_bytes", Value: a.Size},
+		{Key: "disk_formatted", Value: !a.Disk.New},
+		{Key: "disk_trusted", Value: !a.Disk.Untrusted},
+	}, nil
+}
