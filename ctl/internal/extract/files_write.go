@@ -189,6 +189,9 @@ func (w *writer) makeFile(ctx context.Context, in *inode, path string) error {
 			w.madeNames.Add(1)
 		}
 	}
+	if err := w.markDisk(in, path); err != nil {
+		return err
+	}
 	if int(in.Nlink) > len(in.names) {
 		w.lose(in, "hard links to names that were not restored")
 	}
