@@ -45,11 +45,15 @@ func (f *fileTree) changeAny() error {
 		}
 	}
 	dirs := f.model.live(fs.ModeDir)
+	isImage := func(path string) bool { return isLive(path) && f.model[path].image }
+	writable := slices.DeleteFunc(slices.Clone(files), isImage)
+	offer(1, small, dirs, f.createImage)
+	offer(1, true, f.model.paths(isImage), f.truncateImage)
 	offer(8, small, dirs, f.create)
-	offer(8, small, files, f.write)
-	offer(2, true, files, f.truncate)
+	offer(8, small, writable, f.write)
+	offer(2, true, writable, f.truncate)
 	offer(2, true, slices.Concat(files, dirs[1:]), f.setAttribute)
-	offer(1, small, files, f.link)
+	offer(1, small, writable, f.link)
 	offer(3, true, names, f.rename)
 	offer(1, len(files) > 1, files, f.replace)
 	offer(3, true, names, f.remove)
@@ -58,7 +62,7 @@ func (f *fileTree) changeAny() error {
 	offer(3, small, f.model.paths(isSnapshot), f.rollBack)
 	offer(2, f.has(clones) && small, f.model.paths(func(path string) bool { return path != "" }), f.clone)
 	offer(1, f.has(replicas), dirs, f.setReplicas)
-	offer(1, f.quota, files, f.exceedQuota)
+	offer(1, f.quota, writable, f.exceedQuota)
 	offer(1, f.writeBack, dirs, func(string) error { return f.sync() })
 	return pick(f.random, choices...)()
 }

@@ -22,6 +22,7 @@ type inode struct {
 	mode    fs.FileMode
 	content string // or the target of a symbolic link
 	tag     string
+	image   bool // of a disk; never set in a listing
 }
 
 func (i inode) String() string {
@@ -112,7 +113,7 @@ type listing map[string]inode
 func (t tree) listing() listing {
 	l := listing{}
 	for path, i := range t {
-		l[path] = *i
+		l[path] = inode{mode: i.mode, content: i.content, tag: i.tag}
 	}
 	return l
 }
