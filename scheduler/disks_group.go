@@ -18,8 +18,9 @@ type disk struct {
 // A diskGroup is the tasks of all disks that are connected by tasks with several disks. They belong on one node.
 type diskGroup struct {
 	sharers
-	promised *Node    // where this round keeps room for those that move
-	refused  *Version // the latest for which they could not be brought together
+	promised *Node            // where this round keeps room for those that move
+	refused  *Version         // the latest for which they could not be brought together
+	stuck    map[*Node]string // why they cannot leave a draining node
 }
 
 type sharers struct {
@@ -70,7 +71,7 @@ func (r *round) groupOf(a Allocation) *diskGroup {
 	if g := r.diskOf(uses[0]).group; g != nil {
 		return g
 	}
-	g := &diskGroup{}
+	g := &diskGroup{stuck: map[*Node]string{}}
 	for ; len(uses) > 0; uses = uses[1:] {
 		d := r.diskOf(uses[0])
 		if d.group != nil {
@@ -146,7 +147,7 @@ func (r *round) diskPins(a Allocation) (pins []diskPin) {
 			n = r.nodeOf(d.placed[0])
 		}
 		remainsThere := func(other Allocation) bool { return r.nodeOf(other) == n && r.remains(other) }
-		if n != nil && !slices.ContainsFunc(d.placed, remainsThere) {
+		if n != nil && n != d.trial && !slices.ContainsFunc(d.placed, remainsThere) {
 			return []diskPin{{u, n, true}}
 		}
 		n = cmp.Or(n, d.trial)

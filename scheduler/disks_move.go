@@ -164,6 +164,14 @@ func (r *round) withDrainingSharers(d *demand, draining []*work.Task) []*work.Ta
 // drainSharers moves a task off its draining node together with all services of its group there, since none of them
 // can start elsewhere before all have left. Other tasks leave by themselves. It returns why they stay, or "".
 func (r *round) drainSharers(d *demand, task Allocation, g *diskGroup) string {
+	n := r.nodeOf(task)
+	if g.stuck[n] == "" {
+		g.stuck[n] = r.moveSharers(d, task, g)
+	}
+	return g.stuck[n]
+}
+
+func (r *round) moveSharers(d *demand, task Allocation, g *diskGroup) string {
 	d.wait.Fleet = true
 	movers, whole := []Allocation{task}, len(g.pending) == 0
 	for _, a := range g.placed {

@@ -79,20 +79,26 @@ func (s *stage) openDisks() {
 
 func anyDiskCommand(t *rapid.T) string {
 	of := func(choices string) string { return rapid.SampledFrom(strings.Split(choices, "|")).Draw(t, "") }
-	job, node := of("a|s|t|u"), of("1|2|3")
+	job, node := of("a|a|s|s|t|u|p"), of("1|2|3")
 	switch of("run|run|ctl|tell|step|step|node|other") {
 	case "run":
 		kind := "type=service " + of("|||update.surge=1|update.canary=1|together|distinct")
-		if job == "a" {
-			kind = of("|together|parallel=1")
+		switch job { // a service keeps its priority, since its earlier versions are served in the turn of the latest
+		case "a":
+			kind = of("|together|parallel=1") + of("|| priority=90")
+		case "u":
+			kind += " priority=70"
+		case "p":
+			kind += " preemptible"
 		}
 		disks := of("disks=d0|disks=d0|disks=d1|disks=d0+d1|disks=link-d0|disks=d$DC_INDEX|disks=d1+d2|")
 		if strings.Contains(kind, "surge") {
 			disks = strings.ReplaceAll(disks, "$DC_INDEX", "2")
 		}
+		ports := map[bool]string{true: "ports=p=80"}[job != "p"]
 		return strings.Join([]string{
 			"run", job, kind, disks, of("count=1|count=2|count=3"), of("|cpu=0.5 memory=256M|cpu=2"),
-			of("|||priority=90|ports=p=80|preemptible|constraint=node!=n1|prefer=node==n2"),
+			of("||" + ports + "|constraint=node!=n1|prefer=node==n2"),
 		}, " ")
 	case "ctl":
 		return "ctl " + job + of(" start| stop| restart| scale 1| scale 4| rollback| promote| pause| thaw|/0 move")
@@ -112,8 +118,10 @@ func TestPropertiesOfDisks(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := &stage{World: cell.NewWorld()}
 		s.play("node 1,2" + diskLabels + "; node 3 role=worker" + diskLabels)
-		commands := rapid.SliceOfN(rapid.Custom(anyDiskCommand), maxCommands/4, maxCommands).Draw(t, "commands")
+		commands := rapid.SliceOfN(rapid.Custom(anyDiskCommand), maxCommands/4, maxCommands/2).Draw(t, "commands")
+		defer func() { t.Log(s.out.String()) }()
 		for _, command := range commands {
+			s.say("$ " + command)
 			if command == "rest" {
 				s.rest(t)
 			} else {

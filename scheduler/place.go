@@ -4,6 +4,7 @@ import (
 	"math"
 	"slices"
 
+	"missingos/scheduler/jobspec"
 	"missingos/srv/dc/work"
 )
 
@@ -118,7 +119,7 @@ func (r *round) serve(d *demand, most int) {
 		d.wait.Fleet, d.wait.Disks = d.wait.Fleet || served < n, true
 	}
 	noRoom := served < n && !a.differs()
-	if noRoom && !a.Distinct && !a.Together {
+	if noRoom && !a.Distinct && !a.Together && (a.exhausted || !a.HasDisk()) {
 		r.full[fullClass{a.Class, a.bound}] = true
 	}
 	if n == 0 || len(a.tasks) == 0 || noRoom {
@@ -128,7 +129,8 @@ func (r *round) serve(d *demand, most int) {
 
 // differs tells whether a task may find a node although an earlier one of the ask has not.
 func (a *ask) differs() bool {
-	return a.Job.Kind.PerNode() || a.HasLocalVolume() || a.HasDisk() && !a.exhausted
+	ownDisk := func(v jobspec.Volume) bool { return v.DiskMiB > 0 && v.PerIndex() }
+	return a.Job.Kind.PerNode() || a.HasLocalVolume() || !a.exhausted && slices.ContainsFunc(a.Volumes, ownDisk)
 }
 
 // allowance is how many more tasks the owner's quota admits, and by which resource.

@@ -103,6 +103,7 @@ func (s *stage) settle(t *rapid.T) {
 				t.Fatalf("an equal is preempted: %v", e)
 			}
 		}
+		s.describe(p)
 		if !s.Commit(p) || n > 20 {
 			t.Fatalf("plan %d is refused, or one too many: %v", n, p)
 		}

@@ -25,6 +25,9 @@ func (s *Spec) HasDisk() bool {
 // PerNode tells whether the source depends on the task's node.
 func (v Volume) PerNode() bool { return v.mentions("DC_NODE") }
 
+// PerIndex tells whether the source depends on the task's index.
+func (v Volume) PerIndex() bool { return v.mentions("DC_INDEX") }
+
 func (v Volume) mentions(variable string) bool {
 	return strings.Contains(v.Source, "$"+variable) || strings.Contains(v.Source, "${"+variable+"}")
 }
@@ -57,9 +60,9 @@ func (p *parser) checkDisks() error {
 			why = "mapreduce cannot have disks"
 		case s.KeepDisconnected:
 			why = "a disk ends with its node's lease; leave out disconnected: keep"
-		case s.Kind.PerNode() && !v.PerNode() && !v.mentions("DC_INDEX"):
+		case s.Kind.PerNode() && !v.PerNode() && !v.PerIndex():
 			why = "a disk is on one node, and this type has a task on each; put $DC_NODE into the source"
-		case s.Update.Surge > 0 && v.mentions("DC_INDEX"):
+		case s.Update.Surge > 0 && v.PerIndex():
 			why = "an extra task has an index of its own, and would get an empty disk; leave out update.surge"
 		}
 		if why != "" {
