@@ -6,25 +6,27 @@ import (
 	"os"
 	"path"
 	"slices"
+	"strconv"
 	"strings"
 )
 
 func volumeCommands() []*Command {
 	return []*Command{
 		{
-			Noun: "volume", Verb: "ls", Short: "list exclusive and local volumes and the tasks that hold them",
+			Noun: "volume", Verb: "ls", Short: "list disks, exclusive and local volumes, and their holders",
 			Long: "A volume is held or free. For a free one, the job, task and node are those of its last holder. " +
 				"A local one can also be removing, until its node has deleted it, or lost, if its node was removed. " +
+				"A disk also has its size, the space that its image uses, and whether full members trust it. " +
 				"Root sees all volumes, and other users those of their own jobs.\n" +
-				"With plain tools: cat /dc/jobs/.dc/volumes",
+				"With plain tools: cat /dc/jobs/.dc/volumes /dc/jobs/.dc/disks",
 			Example: "dcctl volume ls",
 			Run:     listVolumes,
 		},
 		{
 			Noun: "volume", Verb: "rm", Args: "VOLUME...", Short: "remove volumes that no task holds",
-			Long: "VOLUME is a name in the last column of `dcctl volume ls`. The files of an exclusive volume stay in " +
-				"/dc/data; remove them with rm. The files of a local volume are deleted, and its task may then " +
-				"start on any node.\nWith plain tools: echo rm VOLUME > /dc/jobs/.dc/volumes.ctl",
+			Long: "VOLUME is a name in that column of `dcctl volume ls`. The files of a disk or an exclusive volume " +
+				"stay in /dc/data; remove them with rm. The files of a local volume are deleted, and its task may " +
+				"then start on any node.\nWith plain tools: echo rm VOLUME > /dc/jobs/.dc/volumes.ctl",
 			Example: "dcctl volume rm /dc/data/vol/db-0\ndcctl volume rm web/0/cache",
 			Run:     removeVolumes,
 		},
@@ -45,7 +47,54 @@ func listVolumes(ctx context.Context, env *Env, _ any, args []string) error {
 	if env.JSON || writesToTerminal(env.Stdout) { // scripts count the columns
 		env.addVolumeOwners(ctx, t)
 	}
+	if err := env.addDiskSizes(t); err != nil {
+		return err
+	}
 	return t.print(env.Stdout, env.JSON)
+}
+
+// addDiskSizes puts the disks first, and appends cells to their rows only, so that the other rows keep their form.
+func (e *Env) addDiskSizes(t *table) error {
+	var disks, others [][]string
+	for _, row := range t.rows {
+		if t.cell(row, "type") == "disk" {
+			disks = append(disks, row)
+		} else {
+			others = append(others, row)
+		}
+	}
+	if len(disks) == 0 {
+		return nil
+	}
+	details, err := e.readTable("jobs/.dc/disks")
+	if err != nil {
+		return err
+	}
+	byPath := map[string][][]string{} // several, if directories were renamed
+	for _, row := range details.rows {
+		name := details.cell(row, "volume")
+		byPath[name] = append(byPath[name], []string{
+			e.diskSizeCell(details.cell(row, "size")), e.diskSizeCell(details.cell(row, "used")),
+			details.cell(row, "trusted"),
+		})
+	}
+	for i, row := range disks {
+		name, cells := t.cell(row, "volume"), []string{"-", "-", "-"}
+		if found := byPath[name]; len(found) > 0 {
+			cells, byPath[name] = found[0], found[1:]
+		}
+		disks[i] = append(row, cells...)
+	}
+	t.columns, t.rows = append(t.columns, "size", "used", "trusted"), append(disks, others...)
+	return nil
+}
+
+func (e *Env) diskSizeCell(bytes string) string {
+	n, err := strconv.ParseInt(bytes, 10, 64)
+	if err != nil || e.JSON {
+		return bytes
+	}
+	return strings.ReplaceAll(sizeText(float64(n)), " ", "")
 }
 
 func removeVolumes(_ context.Context, env *Env, _ any, args []string) error {

@@ -29,6 +29,7 @@ func (r *room) control() synth.Dir {
 		synth.Named{Name: "nodes.json", Node: r.nodesJSON(k + "/nodes.json")},
 		synth.Named{Name: "problems", Node: table(k+"/problems", "job problem", r.problems)},
 		synth.Named{Name: "volumes", Node: table(k+"/volumes", volumeColumns, r.volumes)},
+		synth.Named{Name: "disks", Node: table(k+"/disks", diskColumns, r.disks)},
 		synth.Named{Name: "volumes.ctl", Node: r.volumesCtl(k + "/volumes.ctl")},
 		synth.Named{Name: "images", Node: table(k+"/images", "job image", r.images)},
 		synth.Named{Name: "images.ctl", Node: r.imagesCtl(k + "/images.ctl")},

@@ -8,31 +8,64 @@ import (
 
 	"missingos/fs/synth"
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 )
 
-const volumeColumns = "type state job task node volume"
+const (
+	volumeColumns = "type state job task node volume"
+	diskColumns   = "state job task node size used trusted volume"
+)
 
 // escapeName escapes what would end a row, as the control file expects it.
 var escapeName = strings.NewReplacer("%", "%25", "\n", "%0A")
 
 // volumes is /dc/jobs/.dc/volumes.
 func (r *room) volumes() func(context.Context) ([]byte, error) {
-	var from uint64
-	local := r.localVolumes()
-	return func(ctx context.Context) (text []byte, err error) {
-		if text, err = local(ctx); len(text) > 0 || err != nil {
-			return text, err
-		}
-		page, err := r.jobs.Volumes(ctx, from)
-		for _, v := range page {
-			state := "free"
-			if from = v.Ino + 1; v.Held {
-				state = "held"
+	parts := []func(context.Context) ([]byte, error){
+		r.localVolumes(),
+		volumeRows(r.jobs.Volumes, func(v *work.Volume) string { return "exclusive " + holderCells(v) }),
+		volumeRows(r.jobs.Disks, func(v *work.Volume) string { return "disk " + holderCells(v) }),
+	}
+	return func(ctx context.Context) ([]byte, error) {
+		for ; len(parts) > 0; parts = parts[1:] {
+			if text, err := parts[0](ctx); len(text) > 0 || err != nil {
+				return text, err
 			}
-			text = fmt.Appendln(text, "exclusive", state, v.JobName, v.Task, v.Node, escapeName.Replace(string(v.Path)))
+		}
+		return nil, nil
+	}
+}
+
+// disks is /dc/jobs/.dc/disks. The file volumes has no place for sizes, since programs count its columns.
+func (r *room) disks() func(context.Context) ([]byte, error) {
+	return volumeRows(r.jobs.Disks, func(v *work.Volume) string {
+		if v.DiskBytes < 0 {
+			return holderCells(v) + " - - -"
+		}
+		return fmt.Sprintf("%s %d %d %t", holderCells(v), v.DiskBytes, v.UsedBytes, !v.Untrusted)
+	})
+}
+
+// volumeRows returns a page of rows at each call. cells gives what comes before the path.
+func volumeRows(
+	list func(context.Context, uint64) ([]*work.Volume, error), cells func(*work.Volume) string,
+) func(context.Context) ([]byte, error) {
+	var from uint64
+	return func(ctx context.Context) (text []byte, _ error) {
+		page, err := list(ctx, from)
+		for _, v := range page {
+			from, text = v.Ino+1, fmt.Appendln(text, cells(v), escapeName.Replace(string(v.Path)))
 		}
 		return text, err
 	}
+}
+
+func holderCells(v *work.Volume) string {
+	state := "free"
+	if v.Held {
+		state = "held"
+	}
+	return fmt.Sprintf("%s %s %d %s", state, v.JobName, v.Task, v.Node)
 }
 
 func (r *room) localVolumes() func(context.Context) ([]byte, error) {

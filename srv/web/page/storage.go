@@ -278,7 +278,7 @@ func (p *page) volumes(ctx context.Context, q url.Values) (list rowList[volumeRo
 	var rows []volumeRow
 	words, scanned := searchWords(q), 0
 	type pager func(ctx context.Context, from uint64) (rows []volumeRow, next uint64, _ error)
-	for _, read := range []pager{p.localVolumes, p.exclusiveVolumes} {
+	for _, read := range []pager{p.localVolumes, p.exclusiveVolumes, p.diskVolumes} {
 		for from := uint64(0); !list.More; {
 			found, next, err := read(ctx, from)
 			if err != nil {
@@ -310,12 +310,32 @@ func (p *page) localVolumes(ctx context.Context, from uint64) (rows []volumeRow,
 
 func (p *page) exclusiveVolumes(ctx context.Context, from uint64) (rows []volumeRow, next uint64, _ error) {
 	volumes, err := p.Storage.Volumes(ctx, from)
+	rows, next = heldVolumeRows("exclusive", volumes)
+	return rows, next, err
+}
+
+// A diskLister is a Storage that also lists the volumes that are disks.
+type diskLister interface {
+	Disks(ctx context.Context, from uint64) ([]*work.Volume, error)
+}
+
+func (p *page) diskVolumes(ctx context.Context, from uint64) (rows []volumeRow, next uint64, _ error) {
+	lister, ok := p.Storage.(diskLister)
+	if !ok {
+		return nil, 0, nil
+	}
+	volumes, err := lister.Disks(ctx, from)
+	rows, next = heldVolumeRows("disk", volumes)
+	return rows, next, err
+}
+
+func heldVolumeRows(kind string, volumes []*work.Volume) (rows []volumeRow, next uint64) {
 	for _, v := range volumes {
 		state := "free"
 		if v.Held {
 			state = "held"
 		}
-		rows, next = append(rows, volumeRow{"exclusive", state, string(v.Path), v.JobName, v.Task, v.Node, ""}), v.Ino+1
+		rows, next = append(rows, volumeRow{kind, state, string(v.Path), v.JobName, v.Task, v.Node, ""}), v.Ino+1
 	}
-	return rows, next, err
+	return rows, next
 }
