@@ -50,6 +50,7 @@ type cluster struct {
 	jobs   *client.Jobs  // is never cut off
 
 	auth authority
+	disk fakeDisk
 
 	dataDown atomic.Bool
 	removed  atomic.Pointer[string] // the latest tree
@@ -74,6 +75,7 @@ func newCluster(t *testing.T, nodes int) *cluster {
 	cfg.Agents = client.NewJobs(client.New(client.Config{Node: 1, Nodes: c}))
 	c.auth.configure(&cfg)
 	withEmptyStores(&cfg)
+	c.disk.configure(&cfg)
 	svc := job.New(cfg)
 	kind := svc.Kind()
 	lead := kind.Lead
@@ -143,7 +145,7 @@ func (c *cluster) node(id dc.NodeID) *node {
 
 func (n *node) boot() {
 	cfg := agent.Config{Leader: jobsOf(n.id, n.wire), Runner: n, Archive: n.c, Now: n.c.now, Offer: func() *work.Node {
-		labels := map[string]string{"node": n.id.String(), "sandbox": "true", "images": "true"}
+		labels := map[string]string{"node": n.id.String(), "sandbox": "true", "images": "true", "disks": "true"}
 		return &work.Node{
 			Name: n.id.String(), Capacity: work.Amount{1000, 1024, 0, 0, 100}.Slice(),
 			Draining: n.draining.Load(), Labels: labels,
@@ -185,7 +187,13 @@ func (n *node) Find(a *work.Attempt) agent.Process {
 	return nil
 }
 
-func (n *node) Start(_ context.Context, t *driver.Task) (agent.Process, error) {
+func (n *node) Start(ctx context.Context, t *driver.Task) (agent.Process, error) {
+	if t.Spec.HasDisk() {
+		asDaemon := dc.WithPrincipal(ctx, dc.System(n.id))
+		if _, err := jobsOf(n.id, n.wire).OpenVolumes(asDaemon, t.Attempt, t.Fence, t.Owner); err != nil {
+			return nil, err
+		}
+	}
 	n.c.mu.Lock()
 	defer n.c.mu.Unlock()
 	if n.kept[t.Attempt.Name()] != nil {
