@@ -93,7 +93,8 @@ func (fs *filesystem) grow() error {
 
 // sync also flushes the device itself, since old kernels do not report that the flush of syncfs(2) has failed.
 func (fs *filesystem) sync() error {
-	return cmp.Or(unix.Syncfs(int(fs.top.Fd())), fs.image.Sync(), fs.damage())
+	err := cmp.Or(unix.Syncfs(int(fs.top.Fd())), fs.image.Sync())
+	return cmp.Or(fs.damage(), err)
 }
 
 func (fs *filesystem) damage() error {

@@ -70,13 +70,14 @@ func (l *loop) prepare() (note string, err error) {
 
 func (l *loop) check(options ...string) (note string, _ error) {
 	err := l.run("e2fsck", append(options, "-p")...)
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.Exited() && exit.ExitCode() < checkUncorrected {
+	switch exit, ok := errors.AsType[*exec.ExitError](err); {
+	case !ok || !exit.Exited():
+		return "", err
+	case exit.ExitCode() < checkUncorrected:
 		return "e2fsck has repaired it", nil
-	} else if ok {
-		return "", fmt.Errorf("it has damage that is not safe to repair unattended; roll it back, or see "+
-			"\"Repair a disk\" in the operations guide (%v)", err)
 	}
-	return "", err
+	return "", fmt.Errorf("it has damage that is not safe to repair unattended; roll it back, or see "+
+		"\"Repair a volume's disk\" in the operations guide (%v)", err)
 }
 
 // isShort tells whether the file system could be larger in its image.

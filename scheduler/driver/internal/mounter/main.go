@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/signal"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 )
@@ -20,6 +21,7 @@ const (
 type mounter struct {
 	connect func(fd int) Conn
 	attach  func() (*loop, error) // gives the same device each time
+	aborted atomic.Bool
 
 	mu sync.Mutex
 	fs *filesystem // nil until it is mounted
@@ -45,15 +47,16 @@ func Main(connect func(fd int) Conn) int {
 		var r Request
 		fds, err := control.Receive(&r)
 		if err != nil || len(fds) == 0 {
-			abort()
+			m.abort()
 			return 1
 		}
 		go m.serve(r, fds)
 	}
 }
 
-// abort fails all I/O of the disk, also while its daemon is stopped, and ends this process and the programs that it runs.
-func abort() {
+// abort fails all I/O of the disk, also while its daemon is stopped, and ends this process and its children.
+func (m *mounter) abort() {
+	m.aborted.Store(true)
 	_ = unix.Unmount(imageName, unix.MNT_FORCE) // it aborts the connection before it finds the mount busy
 	_ = unix.Kill(-os.Getpid(), unix.SIGKILL)
 }
@@ -66,6 +69,9 @@ func (m *mounter) serve(r Request, fds []int) {
 		return
 	}
 	reply, err := m.do(r.Op)
+	if m.aborted.Load() { // an error would be taken for one of the file system
+		return
+	}
 	if err != nil {
 		reply.Err = err.Error()
 	}
@@ -129,7 +135,7 @@ func (m *mounter) serveShim(conn Conn, owner *Owner, users []int) {
 			return
 		}
 		if r.Op == Abort {
-			abort()
+			m.abort()
 		}
 		mount, err := m.mounted().openVolume(owner, users)
 		if err != nil {
