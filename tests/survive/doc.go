@@ -9,7 +9,9 @@
 // tasks of one node, and on the host (testdata/shared.py). The mapped pages are written back before each fault. A
 // process may fail with an error, but the others or new ones must go on.
 //
-// A second test restarts all daemons ten times, under pgbench, a Go build, a queue's consumer and holders of locks
+// PostgreSQL, Redis, and SQLite and LMDB in two jobs each, meet the same faults on disks, which e2fsck then checks.
+//
+// Another test restarts all daemons ten times, under pgbench, a Go build, a queue's consumer and holders of locks
 // (testdata/rolling.sh). None of them may see an error, and no task may start again.
 //
 // By default each program meets every kind of fault once. These variables change that:

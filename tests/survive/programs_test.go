@@ -27,7 +27,8 @@ type program struct {
 	user string
 	// prepare and check are scripts that run in the mount, before the service's first start and after its last stop.
 	prepare, check string
-	command        string
+	first, command string // of the task
+	volumes        string // that line of its spec
 	connect        func(c *daemons.Cluster, node int) (*session, error)
 	layout         layout
 	hostCommand    []string // of the layout onHost, without the file and the port

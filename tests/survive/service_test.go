@@ -34,7 +34,11 @@ func (s *service) start() {
 	must(s.c.T, err)
 	if !s.layout.stationary() {
 		// Two nodes and a preference keep the services together, so that most faults hit all of them.
-		s.submit(s.name, s.port, "constraints=node!=n1 prefer=node==n3")
+		const placement = "constraints=node!=n1 prefer=node==n3"
+		s.submit(s.name, s.port, placement)
+		if s.layout == twoOnDisk {
+			s.submit(s.name+"-2", s.port+1, placement)
+		}
 		return
 	}
 	for _, node := range serverNodes {
@@ -47,8 +51,8 @@ func (s *service) submit(job string, port int, placement string) {
 	if s.layout != "" {
 		resources = "memory=256M cpu=0.05"
 	}
-	spec := fmt.Sprintf("#!/bin/sh\n#dc name=%s type=service %s ports=db=%d grace=2m\n#dc %s\nexec %s",
-		job, resources, port, placement, s.command)
+	spec := fmt.Sprintf("#!/bin/sh\n#dc name=%s type=service %s ports=db=%d grace=2m\n#dc %s %s\n%s\nexec %s",
+		job, resources, port, placement, s.volumes, s.first, s.command)
 	_, err := s.c.Sh(`echo "$1" | setpriv --reuid=$2 --regid=$(id -g $2) --clear-groups tee jobs/new`, spec, s.user)
 	must(s.c.T, err)
 	s.jobs = append(s.jobs, job)

@@ -16,9 +16,10 @@ import (
 type layout string
 
 const (
-	oneTask  layout = "task"
-	twoTasks layout = "tasks"
-	onHost   layout = "host"
+	oneTask   layout = "task"
+	twoTasks  layout = "tasks"
+	onHost    layout = "host"
+	twoOnDisk layout = "disk" // two jobs, which their disk keeps together
 )
 
 // stationary tells that the program has servers on each of serverNodes. Its clients use the node of the next fault.
@@ -51,7 +52,7 @@ func share(t *testing.T, p *program, engine string, l layout) *program {
 	p.command = fmt.Sprintf("/usr/bin/python3 /dc/data/%s/server.py %s /dc/data/%[1]s/db $PORT_DB", p.name, engine)
 	p.check = fmt.Sprintf("/usr/bin/python3 %q %s data/%s/db check", server, engine, p.name)
 	switch l {
-	case twoTasks:
+	case twoTasks, twoOnDisk:
 		var turn atomic.Int32
 		p.connect = func(c *daemons.Cluster, node int) (*session, error) {
 			return dial(p.port+int(turn.Add(1)%2))(c, node)

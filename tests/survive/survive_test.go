@@ -62,6 +62,14 @@ func round(r *rand.Rand, first bool) []step {
 }
 
 func TestProgramsLoseNoCommit(t *testing.T) {
+	survive(t, binaries.Real, func(r *rand.Rand) []*program {
+		single := []*program{postgres(t, r), sqlite(t, "delete", 7001), sqlite(t, "wal", 7002), redis(r)}
+		return append(single, sharedPrograms(t)...)
+	})
+}
+
+// survive runs programs on a new cluster until each has met its faults.
+func survive(t *testing.T, scale binaries.Scale, choose func(*rand.Rand) []*program) *daemons.Cluster {
 	if testing.Short() || os.Geteuid() != 0 {
 		t.Skip("it waits for leases, and needs root")
 	}
@@ -69,11 +77,9 @@ func TestProgramsLoseNoCommit(t *testing.T) {
 	wanted := setting(t, "DC_SURVIVE_FAULTS", 1+len(faults), 30)
 	t.Logf("DC_SURVIVE_SEED=%d", seed)
 	r := rand.New(rand.NewPCG(uint64(seed), 0))
-	programs := []*program{postgres(t, r), sqlite(t, "delete", 7001), sqlite(t, "wal", 7002), redis(r)}
 	chosen := regexp.MustCompile(os.Getenv("DC_SURVIVE_PROGRAMS"))
-	programs = append(programs, sharedPrograms(t)...)
-	programs = slices.DeleteFunc(programs, func(p *program) bool { return !chosen.MatchString(p.name) })
-	c := daemons.Start(t, binaries.Real, os.Getenv("DC_SURVIVE_BIN"))
+	programs := slices.DeleteFunc(choose(r), func(p *program) bool { return !chosen.MatchString(p.name) })
+	c := daemons.Start(t, scale, os.Getenv("DC_SURVIVE_BIN"))
 	var services []*service
 	for _, p := range programs {
 		s := &service{program: p, c: c, acknowledged: map[int]bool{}}
@@ -106,6 +112,7 @@ func TestProgramsLoseNoCommit(t *testing.T) {
 		s.finish()
 		t.Logf("%s: %d faults on its node, %d commits", s.name, s.faults, len(s.acknowledged))
 	}
+	return c
 }
 
 func runStep(c *daemons.Cluster, services []*service, st step, node int, r *rand.Rand) {
