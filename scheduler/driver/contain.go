@@ -33,6 +33,8 @@ func (d *Driver) checkSandbox(t *Task) error {
 		return errors.New("secrets need a sandbox, and the task has none on this node")
 	case none && len(s.Volumes) > 0:
 		return errors.New("volumes need a sandbox, and the task has none on this node")
+	case none && s.OwnUsers:
+		return errors.New("own-users needs a sandbox, and the task has none on this node")
 	case t.contained() && t.hasID(dc.ContainedRoot):
 		return fmt.Errorf("the id %d is reserved for the root of contained tasks", dc.ContainedRoot)
 	case t.Format013 &&
@@ -73,12 +75,18 @@ func (d *Driver) probeShim(argument, ability string, passed *atomic.Bool) error 
 
 // contain fills in what confines a contained task (docs/design/containment.md). It gets a user namespace only if it has
 // an id 0, or its image may give it one. For any other task the namespace would map each of its ids to itself.
+// A task with own-users gets its range here, contained or not.
 func (p *Process) contain(ctx context.Context) error {
 	t := p.Task()
+	if t.Spec.OwnUsers {
+		if err := p.takeOwnUsers(); err != nil {
+			return err
+		}
+	}
 	if p.Contained = t.contained(); !p.Contained {
 		return nil
 	}
-	if t.hasID(0) || t.ByRoot && t.Spec.Image != "" {
+	if !p.HasRange() && (t.hasID(0) || t.ByRoot && t.Spec.Image != "") {
 		p.RootID, t.RootID = dc.ContainedRoot, dc.ContainedRoot
 	}
 	if p.DiskBytes = t.Spec.Need[work.Disk] * dc.MiB; p.DiskBytes == 0 {

@@ -35,6 +35,13 @@ type entry struct {
 	Command, Env []string
 	UID, GID     uint32
 	Groups       []uint32
+	Kept         []uintptr // capabilities of root
+}
+
+// rangeCapabilities are those of root in a range, as in an image. They hold only for its files and processes.
+var rangeCapabilities = []uintptr{
+	unix.CAP_CHOWN, unix.CAP_DAC_OVERRIDE, unix.CAP_FOWNER, unix.CAP_FSETID, unix.CAP_KILL, unix.CAP_SETGID,
+	unix.CAP_SETPCAP, unix.CAP_SETUID, unix.CAP_NET_BIND_SERVICE,
 }
 
 // HasRange tells whether RootID begins a range of the host's ids, which has all users of the task's image.
@@ -58,6 +65,14 @@ func RangeMappings(first, start uint32) []syscall.SysProcIDMap {
 		{ContainerID: 0, HostID: int(first), Size: dc.LastImageID},
 		{ContainerID: int(max(start, dc.LastImageID)), HostID: int(first + dc.LastImageID), Size: 1},
 	}
+}
+
+// Mappings are those of the user namespace of a task that has a RootID.
+func (b *Brief) Mappings() (uids, gids []syscall.SysProcIDMap) {
+	if b.HasRange() {
+		return RangeMappings(b.RootID, max(b.UID, b.OwnerUID)), RangeMappings(b.RootID, max(b.GID, b.OwnerGID))
+	}
+	return IDMappings(b.RootID), IDMappings(b.RootID)
 }
 
 // GivePipe lets the task open a pipe again by a name such as /dev/stdout, also after it has switched users. That name
@@ -117,7 +132,11 @@ func (f *forker) keepRoot() error {
 // forkEntering is syscall.ForkExec by way of the second stage. It runs on the forker's thread, whose root is site.
 func (f *forker) forkEntering(program string, command []string, attr *syscall.ProcAttr) (int, error) {
 	b := f.brief
-	e, err := MemoryFile(entry{program, command, attr.Env, b.UID, b.GID, b.Groups})
+	var kept []uintptr
+	if b.HasRange() {
+		kept = rangeCapabilities
+	}
+	e, err := MemoryFile(entry{program, command, attr.Env, b.UID, b.GID, b.Groups, kept})
 	if err != nil {
 		return 0, err
 	}
@@ -130,9 +149,10 @@ func (f *forker) forkEntering(program string, command []string, attr *syscall.Pr
 	attr.Env, attr.Dir, attr.Files = []string{"GOMAXPROCS=1"}, WorkPath, append(attr.Files, uintptr(e), theirs.Fd())
 	sys := attr.Sys
 	sys.Cloneflags, sys.Chroot = sys.Cloneflags|unix.CLONE_NEWUSER, rootInSite
-	sys.UidMappings, sys.GidMappings, sys.GidMappingsEnableSetgroups = IDMappings(b.RootID), IDMappings(b.RootID), true
+	sys.UidMappings, sys.GidMappings = b.Mappings()
+	sys.GidMappingsEnableSetgroups = true
 	// The second stage begins as the host's root, since the task's ids may have no permission to run our program.
-	sys.Credential, sys.AmbientCaps = nil, []uintptr{unix.CAP_SETUID, unix.CAP_SETGID, unix.CAP_SETPCAP}
+	sys.Credential, sys.AmbientCaps = nil, append([]uintptr{unix.CAP_SETUID, unix.CAP_SETGID, unix.CAP_SETPCAP}, kept...)
 	pid, err := syscall.ForkExec("/proc/self/exe", append(slices.Clone(os.Args), enterArgument), attr)
 	if theirs.Close(); err != nil {
 		return 0, fmt.Errorf("its user namespace cannot be made (%v): see dcctl doctor", err)
@@ -160,7 +180,7 @@ func enter() int {
 }
 
 func (e *entry) become() error {
-	if err := errors.Join(dropPrivileges(nil), e.takeIDs()); err != nil {
+	if err := errors.Join(dropPrivileges(e.Kept), e.takeIDs()); err != nil {
 		return err
 	}
 	return syscall.Exec(e.Program, e.Command, e.Env)

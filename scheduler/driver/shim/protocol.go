@@ -82,6 +82,9 @@ type Brief struct {
 	RootID    uint32 `json:",omitempty"` // the host's id of the task's uid and gid 0; 0: no user namespace
 	DiskBytes int64  `json:",omitempty"` // the size of the file system for all that it writes; 0: the node's
 
+	// OwnerUID and OwnerGID are set for a task with own-users. Its range has them even if they are large.
+	OwnerUID, OwnerGID uint32 `json:",omitempty"`
+
 	// KeepFor is not 0 if the task outlives its lease. It is how long the task goes on without any daemon.
 	KeepFor time.Duration `json:",omitempty"`
 
