@@ -21,6 +21,7 @@ type composeOptions struct {
 	waitSeconds                 int
 	pull                        string
 	plainHTTP                   bool
+	disks                       *bool // nil if it is not given
 
 	volumes bool // of down
 	follow  bool // of logs
@@ -77,7 +78,8 @@ func composeCommands() []*Command {
 		}, &Command{
 			Verb: "config", Args: "[SERVICE ...]", Short: "print the specs that a Compose file translates to",
 			Long: "It needs no cluster and no registry. To these specs `up` adds the digests of the images, a volume " +
-				"for each one that an image declares, and a digest of the mounted files and secrets.",
+				"for each one that an image declares, a digest of the mounted files and secrets, and the disks that " +
+				"the file does not ask for.",
 			Example: "dcctl compose config",
 		}),
 	)

@@ -64,6 +64,7 @@ func (p *composeProject) remove(ctx context.Context, volumes bool, removed *tabl
 		if err := p.removeVolume(source); err != nil {
 			return err
 		}
+		delete(p.store.Disks.SizeMiB, source)
 		removed.rows = append(removed.rows, []string{"volume", source})
 	}
 	p.store.Services, p.store.Volumes = nil, nil
@@ -116,6 +117,9 @@ func (p *composeProject) removeVolume(source string) error {
 		}) {
 			return fmt.Errorf("%s was not deleted, because the job %s mounts it", source, name)
 		}
+	}
+	if p.store.Disks.SizeMiB[source] > 0 {
+		p.forgetVolume(source)
 	}
 	p.showLine("deleting " + source)
 	defer p.showLine("")

@@ -8,6 +8,7 @@ import (
 	"flag"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"missingos/ctl/internal/compose"
@@ -24,6 +25,12 @@ func composeUpFlags(fs *flag.FlagSet, o *composeOptions) {
 	fs.BoolVar(&o.removeOrphans, "remove-orphans", false, "remove the jobs of services that have left the file")
 	fs.StringVar(&o.pull, "pull", "", "pull images `always`, if missing, or never, whatever pull_policy says")
 	fs.BoolVar(&o.plainHTTP, "plain-http", false, "speak to registries without TLS")
+	fs.BoolFunc("disks", "make new named volumes disks; the project remembers it until --disks=false",
+		func(text string) error {
+			on, err := strconv.ParseBool(text)
+			o.disks = &on
+			return err
+		})
 }
 
 func composeUp(ctx context.Context, c composeCall) error {
@@ -72,10 +79,12 @@ func (c composeCall) deploy(
 	if err := p.checkNames(services); err != nil {
 		return err
 	}
+	app.Disks = c.disks
 	changes, err := p.store.Prepare(app, services)
 	if err != nil {
 		return err
 	}
+	c.warn(changes.Warnings...)
 	if err := c.pullImages(ctx, services); err != nil {
 		return err
 	}

@@ -73,7 +73,7 @@ func Commands() []*Command {
 		[]*Command{loginCommand(), logoutCommand(), webLoginCommand()},
 		dataCommands(), endingSoon(slices.Concat(kvCommands(), topicCommands(), lockCommands())), jobCommands(),
 		endingWithin(cleanupGrace, imageCommands()...),
-		endingSoon(volumeCommands()), endingWithin(cleanupGrace, mapCommand()), s3Commands(),
+		endingSoon(volumeCommands()), volumeDiskCommands(), endingWithin(cleanupGrace, mapCommand()), s3Commands(),
 		composeCommands(),
 		ingressCommands(), slurmCommands(), kafkaCommands(), etcdCommands(),
 		endingWithin(printGrace, slices.Concat(procCommands(), logCommands(), metricsCommands())...),

@@ -22,6 +22,7 @@ type Volume struct {
 	Source   string // as specs name it
 	External bool   // it must exist, and is never removed
 	shared   bool   // x-dc says that it is not exclusive
+	diskMiB  int64  // x-dc says that it is a disk of this size
 }
 
 // An upload is a file or a directory that is copied to the project's directory before a service starts.
@@ -174,14 +175,29 @@ func (t *translation) addVolumes() {
 		if !filepath.IsLocal(c.Name) || c.Name == "." || strings.ContainsAny(c.Name, "/$") {
 			r.refuse("name", "%q is not the name of a volume", c.Name)
 		}
-		var extension struct{ Exclusive *bool }
-		if said, err := c.Extensions.Get(extensionKey, &extension); err != nil || said && extension.Exclusive == nil {
-			r.refuse(extensionKey, "want {exclusive: false}")
+		v := Volume{Name: name, Source: volumeDir(t.cluster.UID, c.Name), External: bool(c.External)}
+		v.setExtension(r, c.Extensions)
+		if t.Volumes = append(t.Volumes, v); v.diskMiB > 0 {
+			t.useDisk(r, v, v.diskMiB)
 		}
-		t.Volumes = append(t.Volumes, Volume{
-			Name: name, Source: volumeDir(t.cluster.UID, c.Name), External: bool(c.External),
-			shared: extension.Exclusive != nil && !*extension.Exclusive,
-		})
+	}
+}
+
+func (v *Volume) setExtension(r report, extensions types.Extensions) {
+	var keys struct {
+		Exclusive *bool
+		Disk      *string
+	}
+	said, err := extensions.Get(extensionKey, &keys)
+	if err != nil || said && keys.Exclusive == nil && keys.Disk == nil {
+		r.refuse(extensionKey, "want {exclusive: false} or {disk: SIZE}, with a size such as 10G")
+		return
+	}
+	if v.shared = keys.Exclusive != nil && !*keys.Exclusive; keys.Disk == nil {
+		return
+	}
+	if v.diskMiB, err = ParseDiskSize(*keys.Disk); err != nil {
+		r.refuse(extensionKey+".disk", "%v", err)
 	}
 }
 

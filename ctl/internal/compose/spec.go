@@ -55,6 +55,7 @@ type volume struct {
 	Source    string `yaml:"source"`
 	ReadOnly  bool   `yaml:"read-only,omitempty"`
 	Exclusive bool   `yaml:"exclusive,omitempty"`
+	Disk      string `yaml:"disk,omitempty"`
 }
 
 type health struct {

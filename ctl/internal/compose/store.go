@@ -40,6 +40,7 @@ type State struct {
 	Files    map[string]file `json:"files"`   // what was last copied, by path in the directory
 	Written  []string        `json:"written"` // paths in the directory that a service has ever mounted for writing
 	Salt     string          `json:"salt"`    // of the digests of secrets
+	Disks    Disks           `json:"disks,omitzero"`
 }
 
 // OpenStore returns the store of one of the caller's projects. It need not exist.
@@ -151,6 +152,9 @@ func (s *Store) Disown(project *types.Project) {
 
 // Changes are what an app needs written before its jobs are submitted.
 type Changes struct {
+	Warnings []string
+
+	disks   Disks
 	store   *Store
 	files   []fileChange
 	secrets map[string]secretValue // by name
@@ -162,7 +166,8 @@ type secretValue struct {
 }
 
 // Prepare compares the services' files and secrets with the store, and puts their digest into the specs of those
-// that use them. It changes nothing in the cluster. A conflict or a missing input gives [Refusals].
+// that use them. It also decides which volumes are disks. It changes nothing in the cluster. A conflict or a missing
+// input gives [Refusals].
 func (s *Store) Prepare(app *App, services []*Service) (*Changes, error) {
 	s.Disown(app.project)
 	c := &Changes{store: s, secrets: map[string]secretValue{}}
@@ -194,6 +199,7 @@ func (s *Store) Prepare(app *App, services []*Service) (*Changes, error) {
 			report{"volumes." + v.Name, &refusals, &warnings}.refuse("external", "make its directory first: %v", err)
 		}
 	}
+	c.chooseDisks(app, &refusals)
 	var conflicts []string
 	if c.files, conflicts = files.changes(); len(refusals)+len(conflicts) > 0 {
 		return nil, Refusals(append(refusals, conflicts...))
@@ -246,6 +252,7 @@ func (c *Changes) CreateSecrets() error {
 
 // Apply writes the secrets and copies the files. It calls progress before each file.
 func (c *Changes) Apply(progress func(done, total int) error) error {
+	c.store.Disks = c.disks // not before the cluster has accepted the specs
 	// All are written, since a restore of the cluster may have lost their values.
 	if err := c.writeSecrets(func(string) bool { return true }); err != nil {
 		return err

@@ -19,7 +19,7 @@ const (
 	inputsVariable = "DC_COMPOSE_INPUTS"
 )
 
-// extensionKey holds keys of a spec in a service, and `exclusive` in a volume.
+// extensionKey holds keys of a spec in a service, and `exclusive` and `disk` in a volume.
 const extensionKey = "x-dc"
 
 // A Cluster is what a translation needs to know of where it will run.
@@ -36,6 +36,7 @@ type App struct {
 	Volumes  []Volume   // the named ones that a service mounts
 	Defined  []string   // the names of all services, also those of other profiles
 	Warnings []string
+	Disks    *bool // set by the caller: whether new volumes are disks from now on; nil changes nothing
 
 	project *types.Project // with what no service uses
 }
