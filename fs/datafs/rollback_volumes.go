@@ -105,9 +105,13 @@ func (f *FS) checkHolders(ctx context.Context, path []file.Ino) error {
 }
 
 func heldError(ctx context.Context, v *work.Volume) error {
-	holder := "another user's task holds an exclusive volume in or above the directory"
+	some, the := "an exclusive volume", "the exclusive volume"
+	if v.Image != 0 {
+		some, the = "a disk", "the disk"
+	}
+	holder := "another user's task holds " + some + " in or above the directory"
 	if who, _ := dc.PrincipalOf(ctx); v.JobName != "" && (who.UID == 0 || who.UID == v.Uid) {
-		holder = fmt.Sprintf("task %d of job %s holds the exclusive volume %s", v.Task, v.JobName, v.Path)
+		holder = fmt.Sprintf("task %d of job %s holds %s %s", v.Task, v.JobName, the, v.Path)
 	}
 	return dc.Errorf(dc.Busy, "", "", "%s; stop that job first", holder)
 }
