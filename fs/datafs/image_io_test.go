@@ -2,12 +2,17 @@ package datafs_test
 
 import (
 	"bytes"
+	"context"
 	"math/rand/v2"
 	"os"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"missingos/fs/datafs"
+	"missingos/srv/data/writeback"
 	"missingos/srv/dc"
+	"missingos/srv/dc/file"
 )
 
 const testImageBytes = 2 * dc.MiB
@@ -84,4 +89,38 @@ func TestAnEarlierHolderNeitherWritesNorReadsAnImage(t *testing.T) {
 	if check(t, again.ReadAt(ctx, got, 0)); string(got) != "next" {
 		t.Errorf("the image has %q", got)
 	}
+}
+
+// unanswered applies the first commit while silent is set, and answers none.
+type unanswered struct {
+	*writeback.Cache
+	silent, applied atomic.Bool
+}
+
+func (u *unanswered) Commit(ctx context.Context, c file.Commit) (file.Attr, error) {
+	if !u.silent.Load() {
+		return u.Cache.Commit(ctx, c)
+	}
+	if !u.applied.Swap(true) {
+		_, _ = u.Cache.Commit(ctx, c)
+	}
+	return file.Attr{}, dc.Unavailable
+}
+
+func TestAHolderDoesNotTakeItsOwnCommitForAnotherNodes(t *testing.T) {
+	r := newDiskRig(t)
+	held, ctx, service := r.attach(r.disk("d"), 3, false), r.job(0), &unanswered{Cache: r.c.Files(3)}
+	_, fs := mountRoom(t, service, 3)
+	image, err := fs.Files().OpenImage(ctx, held.Ino, held.Disk.Token)
+	check(t, err)
+	defer image.Close()
+	service.silent.Store(true)
+	for _, text := range []string{"lost", "last"} {
+		check(t, image.WriteAt(ctx, []byte(text), 0))
+		r.wantError("a flush without an answer", image.Flush(ctx), dc.Unavailable)
+	}
+	r.c.Oversleep(3, time.Hour) // which ends its claim
+	service.silent.Store(false)
+	check(t, image.Flush(ctx))
+	r.wantImage("d", "last", held.Disk)
 }

@@ -197,9 +197,10 @@ func (n *inode) adopt(ctx context.Context) (overtaken bool, err error) {
 func (n *inode) overtaken(ctx context.Context, c *file.Content) (bool, error) {
 	n.mu.Lock()
 	o, runs := n.order, slices.Concat(n.flushing.runs, n.dirty.runs)
+	holdsDisk := file.DiskToken(n.fence, n.ino) != 0 // its commits are refused if another node can have written
 	n.mu.Unlock()
 	was, is := o.baseAttr, c.Attr
-	if was.Revision().SameBytes(is.Revision()) || o.sentCtime != 0 && is.Ctime == o.sentCtime {
+	if holdsDisk || was.Revision().SameBytes(is.Revision()) || o.sentCtime != 0 && is.Ctime == o.sentCtime {
 		return false, nil
 	}
 	if log := n.fs.writeLog; log != nil && len(runs) > 0 {
