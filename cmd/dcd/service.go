@@ -30,6 +30,7 @@ func runService(signalled context.Context, delegated bool, cfg node.Config) (err
 			cfg.Log.Warn("cannot notify the service manager", "err", err)
 		}
 	}
+	driver.BecomeFlusher()
 	if delegated {
 		if cfg.Trees.TaskCgroup, err = driver.Delegate(); err != nil {
 			return err

@@ -8,6 +8,7 @@ import (
 	"os"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -62,6 +63,13 @@ type volumeDisks struct {
 type diskLink struct {
 	disk *disk.Disk
 	view disk.View
+}
+
+// BecomeFlusher tells the kernel that this process is in the path of block I/O (PR_SET_IO_FLUSHER in prctl(2)). It then
+// neither writes to a disk to find memory for the daemon, nor throttles it for a disk's dirty pages. Without
+// CAP_SYS_RESOURCE it does nothing. Call it first: it stops the process until every thread has left the kernel.
+func BecomeFlusher() {
+	_, _, _ = syscall.AllThreadsSyscall6(unix.SYS_PRCTL, unix.PR_SET_IO_FLUSHER, 1, 0, 0, 0, 0)
 }
 
 func (d *Driver) newDiskSet() *disk.Set {

@@ -48,7 +48,7 @@ func (s *shim) abortDisks() {
 	}
 }
 
-// stopBeingFlusher clears a flag that the children of a daemon with disks inherit, and that no task may have.
+// stopBeingFlusher clears a flag that the daemon's children inherit, and that no task may have.
 func stopBeingFlusher() {
 	if is, _ := unix.PrctlRetInt(unix.PR_GET_IO_FLUSHER, 0, 0, 0, 0); is == 1 {
 		_, _, _ = syscall.AllThreadsSyscall6(unix.SYS_PRCTL, unix.PR_SET_IO_FLUSHER, 0, 0, 0, 0, 0)

@@ -44,6 +44,7 @@ type Disk struct {
 	// Under Set.mu.
 	users   map[string]dc.Principal // by task
 	leaving map[string]bool
+	actor   string // the task as which the device acts
 }
 
 // run is the life of a disk. start mounts it, or takes it over.
@@ -66,16 +67,23 @@ func (d *Disk) run(start func() error) {
 	}
 	_ = d.connection.Close()
 	if d.mounter != nil {
-		d.mounter.close(d.device.err() != errHandedOver)
+		_ = d.mounter.control.Close() // which ends it, unless the next daemon has a copy
+		defer d.mounter.pidfd.Close()
 	}
 	watching.Wait()
 	d.device.close()
 	d.set.forget(d)
+	if d.mounter != nil && d.device.err() != errHandedOver {
+		d.mounter.reap(d.set.life)
+	}
 }
 
 // mount makes this node the holder, and brings the file system up.
 func (d *Disk) mount(r Request) (err error) {
-	if d.token, err = r.Attach(d.device.life); err != nil {
+	if d.token, err = r.Attach(d.device.life); errors.Is(err, dc.Denied) {
+		// The task that asked may have been stopped, which is no failure of those that have joined it.
+		return dc.Errorf(dc.Unavailable, "", "", "%v", err)
+	} else if err != nil {
 		return err
 	}
 	image, err := d.device.image()
@@ -120,7 +128,6 @@ func (d *Disk) connect() error {
 }
 
 func (d *Disk) serve() error {
-	becomeFlusher(d.set.cfg.Log)
 	server, err := d.set.cfg.Serve(int(d.connection.Fd()), d.device)
 	if err == nil {
 		d.server = server
@@ -201,7 +208,11 @@ func (d *Disk) Link(v View) (int, error) {
 
 // actAsStayerLocked has the device act for a task that is not leaving. A worker has no rights beside its tasks'.
 func (d *Disk) actAsStayerLocked() {
+	if _, uses := d.users[d.actor]; uses && !d.leaving[d.actor] {
+		return
+	}
 	for task, who := range d.users {
+		d.actor = task
 		d.device.who.Store(&who)
 		if !d.leaving[task] {
 			return
@@ -209,4 +220,9 @@ func (d *Disk) actAsStayerLocked() {
 	}
 }
 
-func (d *Disk) describe(err error) error { return fmt.Errorf("disk %s: %w", d.source, err) }
+func (d *Disk) describe(err error) error {
+	if errors.Is(err, dc.OverQuota) { // even a mount, or deleting a file, may need room
+		return fmt.Errorf("disk %s: raise its quota: %w", d.source, err)
+	}
+	return fmt.Errorf("disk %s: %w", d.source, err)
+}

@@ -16,7 +16,7 @@ import (
 	"missingos/srv/dc"
 )
 
-// exitWait is how long a mounter is waited for. Nothing depends on its end once the connection is gone.
+// exitWait is how long a daemon that stops waits for a mounter. Nothing depends on that once the connection is gone.
 const exitWait = 3 * time.Second
 
 var errMounterGone error = dc.Errorf(dc.Unavailable, "", "", "its node's lease has ended, or its mounter was killed")
@@ -117,15 +117,13 @@ func (p *process) ask(ctx context.Context, op mounter.Op) (reply mounter.Reply, 
 	return reply, nil
 }
 
-// awaitHangUp returns when the mounter has ended or close is called.
+// awaitHangUp returns when the mounter has ended or its socket is closed.
 func (p *process) awaitHangUp() { _, _ = p.control.Receive(new(mounter.Reply)) }
 
-// close ends the mounter, unless the next daemon has a copy of its socket.
-func (p *process) close(await bool) {
-	_ = p.control.Close()
-	defer p.pidfd.Close()
-	if raw, err := p.pidfd.SyscallConn(); err == nil && await {
-		_ = p.pidfd.SetReadDeadline(time.Now().Add(exitWait))
+// reap waits for the mounter's exit, which takes as long as the kernel needs to drop the disk's pages.
+func (p *process) reap(ctx context.Context) {
+	defer context.AfterFunc(ctx, func() { _ = p.pidfd.SetReadDeadline(time.Now().Add(exitWait)) })()
+	if raw, err := p.pidfd.SyscallConn(); err == nil {
 		_ = raw.Read(func(fd uintptr) bool { // that of an earlier daemon may be no child
 			return unix.Waitid(unix.P_PIDFD, int(fd), nil, unix.WEXITED, nil) != unix.EAGAIN
 		})

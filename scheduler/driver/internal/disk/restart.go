@@ -44,6 +44,7 @@ func (s *Set) Close(next *handover.State) {
 		})
 	}
 	suspending.Wait()
+	s.end()
 	s.running.Wait()
 	if left = slices.DeleteFunc(left, func(d *saved) bool { return d == nil }); len(left) > 0 {
 		if err := handover.Put(next, savedName, left); err != nil {

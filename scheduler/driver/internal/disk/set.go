@@ -16,7 +16,11 @@ import (
 	"missingos/srv/dc/chans"
 )
 
-const measureTimeout = time.Second
+const (
+	measureTimeout = time.Second
+	// unmountTimeout bounds how long a disk that is synced delays its next holder.
+	unmountTimeout = 30 * time.Second
+)
 
 // Config is what a Set needs. Only Cgroup is optional.
 type Config struct {
@@ -43,6 +47,8 @@ type Server interface {
 type Set struct {
 	cfg     Config
 	running sync.WaitGroup
+	life    context.Context
+	end     context.CancelFunc
 
 	mu      sync.Mutex
 	byImage map[uint64]*Disk
@@ -51,7 +57,8 @@ type Set struct {
 
 // NewSet returns an empty one.
 func NewSet(cfg Config) *Set {
-	return &Set{cfg: cfg, byImage: map[uint64]*Disk{}, byTask: map[string][]*Disk{}}
+	life, end := context.WithCancel(context.Background())
+	return &Set{cfg: cfg, life: life, end: end, byImage: map[uint64]*Disk{}, byTask: map[string][]*Disk{}}
 }
 
 // A Request asks for a disk that the leader has given to a task.
@@ -164,9 +171,14 @@ func (s *Set) Sync(ctx context.Context, task string) (first error) {
 // Leave takes a task from its disks, and unmounts those that have no other. If ctx ends first, their next holder
 // replays the journal.
 func (s *Set) Leave(ctx context.Context, task string) {
-	var unused []*Disk
+	ctx, cancel := context.WithTimeout(ctx, unmountTimeout)
+	defer cancel()
+	var unused, actedFor []*Disk
 	s.mu.Lock()
 	for _, d := range s.byTask[task] {
+		if d.actor == task && len(d.users) > 1 {
+			actedFor = append(actedFor, d)
+		}
 		delete(d.users, task)
 		delete(d.leaving, task)
 		d.actAsStayerLocked()
@@ -176,6 +188,11 @@ func (s *Set) Leave(ctx context.Context, task string) {
 	}
 	delete(s.byTask, task)
 	s.mu.Unlock()
+	for _, d := range actedFor {
+		if d.works() {
+			_ = d.device.Flush() // while the task still has its rights; a failure ends the disk
+		}
+	}
 	for _, d := range unused {
 		if d.works() {
 			if _, err := d.ask(ctx, mounter.Unmount); err != nil {

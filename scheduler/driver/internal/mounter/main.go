@@ -21,6 +21,7 @@ const (
 type mounter struct {
 	connect func(fd int) Conn
 	attach  func() (*loop, error) // gives the same device each time
+	siteErr error
 	aborted atomic.Bool
 
 	mu sync.Mutex
@@ -38,10 +39,7 @@ func Main(connect func(fd int) Conn) int {
 	signal.Ignore(unix.SIGHUP, unix.SIGINT, unix.SIGTERM)
 	unix.CloseOnExec(controlFD)
 	_ = unix.SetNonblock(controlFD, true)
-	if enterSite() != nil {
-		return 1
-	}
-	m := &mounter{connect: connect, attach: sync.OnceValues(attachImage)}
+	m := &mounter{connect: connect, siteErr: enterSite(), attach: sync.OnceValues(attachImage)}
 	control := connect(controlFD)
 	for {
 		var r Request
@@ -57,7 +55,9 @@ func Main(connect func(fd int) Conn) int {
 // abort fails all I/O of the disk, also while its daemon is stopped, and ends this process and its children.
 func (m *mounter) abort() {
 	m.aborted.Store(true)
-	_ = unix.Unmount(imageName, unix.MNT_FORCE) // it aborts the connection before it finds the mount busy
+	if m.siteErr == nil {
+		_ = unix.Unmount(imageName, unix.MNT_FORCE) // it aborts the connection before it finds the mount busy
+	}
 	_ = unix.Kill(-os.Getpid(), unix.SIGKILL)
 }
 
@@ -79,6 +79,9 @@ func (m *mounter) serve(r Request, fds []int) {
 }
 
 func (m *mounter) do(op Op) (reply Reply, _ error) {
+	if m.siteErr != nil {
+		return reply, fmt.Errorf("mount the image below %s: %v", site, m.siteErr)
+	}
 	device, err := m.attach()
 	switch fs := m.mounted(); {
 	case err != nil:

@@ -2,17 +2,16 @@ package mounter
 
 import (
 	"context"
+	"math/rand/v2"
 	"os"
 	"time"
 	"unsafe"
 
-	"missingos/srv/dc"
 	"missingos/srv/dc/retry"
 )
 
 const (
 	trimEvery = 10 * time.Second
-	trimStep  = dc.GiB
 	// lastTrimFor bounds how long the trim before an unmount delays the next holder, who does the rest.
 	lastTrimFor = 5 * time.Second
 )
@@ -42,11 +41,13 @@ func startTrimmer(fs *filesystem) *trimmer {
 	return t
 }
 
+// pass begins at a random block group, so that short mounts of a large disk reach all of them in time.
 func (t *trimmer) pass(ctx context.Context) {
-	for off := int64(0); ctx.Err() == nil; off += trimStep {
-		if Trim(t.fs.top, off, trimStep) != nil { // it is beyond the end, or the disk has failed
-			return
-		}
+	size, _ := t.fs.imageBytes() // 0 if the disk has failed
+	groups := (size + groupBytes - 1) / groupBytes
+	first := rand.Int64N(groups + 1)
+	for i := int64(0); i < groups && ctx.Err() == nil; i++ {
+		_ = Trim(t.fs.top, (first+i)%groups*groupBytes, groupBytes) // the file system may end before its image
 	}
 }
 
