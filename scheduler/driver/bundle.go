@@ -125,10 +125,7 @@ func (p *Process) capabilities() *specs.LinuxCapabilities {
 func (p *Process) addUserNamespace(spec *specs.Spec) {
 	linux := spec.Linux
 	linux.Namespaces = append(linux.Namespaces, specs.LinuxNamespace{Type: specs.UserNamespace})
-	uids, gids := shim.IDMappings(p.RootID), shim.IDMappings(p.RootID)
-	if p.HasRange() {
-		uids, gids = shim.RangeMappings(p.RootID, p.UID), shim.RangeMappings(p.RootID, p.GID)
-	}
+	uids, gids := p.Mappings()
 	linux.UIDMappings, linux.GIDMappings = runtimeMappings(uids), runtimeMappings(gids)
 	for i, m := range spec.Mounts {
 		if m.Type == "proc" || m.Type == "sysfs" {

@@ -137,10 +137,8 @@ func (p *Process) openDisk(ctx context.Context, v jobspec.Volume, found *work.Vo
 
 // viewOf has the disk store ids as the task sees them. Those of the host differ between nodes.
 func (p *Process) viewOf(v jobspec.Volume) (view disk.View) {
-	if p.HasRange() {
-		view.UIDs, view.GIDs = shim.RangeMappings(p.RootID, p.UID), shim.RangeMappings(p.RootID, p.GID)
-	} else if p.RootID != 0 {
-		view.UIDs, view.GIDs = shim.IDMappings(p.RootID), shim.IDMappings(p.RootID)
+	if p.RootID != 0 {
+		view.UIDs, view.GIDs = p.Mappings()
 	}
 	if passesModes := p.HasRange() && p.UID == 0; !v.ReadOnly && !passesModes {
 		view.Owner = &mounter.Owner{UID: p.UID, GID: p.GID}

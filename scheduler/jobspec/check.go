@@ -106,8 +106,8 @@ func (p *parser) check() error {
 		{len(fmt.Sprint(s.Constraints, s.Prefer, s.Spread)) > MaxConstraintBytes, "constraints", "constraints of more than 4 KiB (MaxConstraintBytes): give those nodes a label"},
 		{s.Host && (s.Image != "" || len(s.Mounts) > 0), "host", "image and mounts need a sandbox"},
 		{
-			s.OwnUsers && (s.Image != "" || s.Host || s.User != ""), "own-users",
-			"own-users makes a task the root of its own sandbox: leave out image, host and user",
+			s.OwnUsers && (s.Image != "" || s.Host), "own-users",
+			"own-users makes a task the root of its own sandbox: leave out image and host",
 		},
 		{
 			s.Preemptible && (s.Need[work.GPU] > 0 || len(s.StaticPorts()) > 0), "preemptible",

@@ -38,7 +38,6 @@ func TestBadDisksAndOwnUsersAreRefusedWithTheReason(t *testing.T) {
 		disk + "type: system":                          "$DC_NODE",
 		"own-users: true\nimage: app":                  "own-users",
 		"own-users: true\nhost: true":                  "own-users",
-		"own-users: true\nuser: ada":                   "own-users",
 
 		"volumes: [/v=/dc/data/$DC_INDEX:disk=1G]\ntype: service\nupdate: {surge: 1}": "empty disk",
 	} {
