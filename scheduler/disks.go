@@ -145,6 +145,9 @@ func (x *diskIndex) indexJob(j *Job, by *work.Delegation) {
 		submitter: fmt.Sprint(j.Owner.GetUid(), by.Subject, by.Parents, by.Narrowed),
 		versions:  versions, indexes: indexes, tasks: map[string][]Allocation{}, found: map[string]FoundDisk{},
 	}
+	if by.Narrowed { // two narrowed logins of one user may reach different disks
+		is.submitter += fmt.Sprint(j.latest().Mounts)
+	}
 	for _, number := range versions {
 		for index := range indexes {
 			a := Allocation{j.Versions[number], index}

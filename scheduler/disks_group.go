@@ -107,10 +107,13 @@ func (c *Cell) keepsDisks(a Allocation) bool {
 // isPending tells whether a task is to get a node in that version, now or after a delay.
 func (a Allocation) isPending() bool {
 	j := a.Version.Job
-	if j.Phase != work.Job_RUNNING || j.Paused || j.Held != "" || j.Kind == work.Job_CRON || a.Index >= j.Count {
+	if j.Phase != work.Job_RUNNING || j.Paused || j.Held != "" || j.Kind == work.Job_CRON {
 		return false
 	}
 	t := j.task(a.Index)
+	if a.Index >= j.Count { // an extra task of update.surge
+		return j.updating() && a.Index < j.Count+j.surge() && !t.Active() && a.Version.Record.Number == j.Effective
+	}
 	return j.Due(t) && j.wanted(int(a.Index), t) == a.Version.Record.Number
 }
 

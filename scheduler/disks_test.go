@@ -18,7 +18,7 @@ import (
 
 const (
 	deniedUser = 9
-	diskLabels = " sandbox=true disks=true"
+	diskLabels = " sandbox=true dc.disks=true"
 )
 
 var disksWord = regexp.MustCompile(`disks=\S+`)

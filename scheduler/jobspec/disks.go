@@ -14,8 +14,14 @@ const (
 	MaxDiskMiB = 16 << 20
 )
 
-// DisksLabel is the label by which a node says whether it can mount disks.
-const DisksLabel = "disks"
+// Limits of the disks of a spec whose sources have $DC_INDEX. The leader keeps each such source for each task.
+const (
+	maxIndexedDisks       = 4
+	maxIndexedSourceBytes = 255
+)
+
+// DisksLabel is the label by which a node says whether it can mount disks. Operators may have a label "disks".
+const DisksLabel = "dc.disks"
 
 // HasDisk tells whether a volume is a disk.
 func (s *Spec) HasDisk() bool {
@@ -49,8 +55,12 @@ func (v *Volume) disk() value {
 }
 
 func (p *parser) checkDisks() error {
-	s := p.spec
+	s, indexed := p.spec, 0
+	longestName := map[string]string{"DC_JOB": strings.Repeat("x", MaxNameLength), "DC_INDEX": "1000000"}
 	for _, v := range s.Volumes {
+		if v.DiskMiB > 0 && v.PerIndex() {
+			indexed++
+		}
 		var why string
 		switch {
 		case v.DiskMiB == 0:
@@ -64,6 +74,11 @@ func (p *parser) checkDisks() error {
 			why = "a disk is on one node, and this type has a task on each; put $DC_NODE into the source"
 		case s.Update.Surge > 0 && v.PerIndex():
 			why = "an extra task has an index of its own, and would get an empty disk; leave out update.surge"
+		case indexed > maxIndexedDisks:
+			why = fmt.Sprintf("at most %d disks may have $DC_INDEX (maxIndexedDisks)", maxIndexedDisks)
+		case v.PerIndex() && len(v.SourceFor(longestName)) > maxIndexedSourceBytes:
+			why = fmt.Sprintf("with $DC_INDEX, the source of a disk has at most %d bytes (maxIndexedSourceBytes)",
+				maxIndexedSourceBytes)
 		}
 		if why != "" {
 			return refuse(p.seen["volumes"], "volumes: %.80s: %s", v.Target, why)

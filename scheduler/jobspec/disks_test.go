@@ -40,6 +40,10 @@ func TestBadDisksAndOwnUsersAreRefusedWithTheReason(t *testing.T) {
 		"own-users: true\nhost: true":                  "own-users",
 
 		"volumes: [/v=/dc/data/$DC_INDEX:disk=1G]\ntype: service\nupdate: {surge: 1}": "empty disk",
+
+		"volumes: [/v=/dc/data/$DC_INDEX" + strings.Repeat("/$DC_JOB", 8) + ":disk=1G]": "maxIndexedSourceBytes",
+
+		strings.ReplaceAll("volumes: [/a=, /b=, /c=, /d=, /e=]", "=", "=/dc/data/$DC_INDEX:disk=1G"): "maxIndexedDisks",
 	} {
 		if _, err := Parse([]byte("command: [a]\n" + text)); err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("%s: got %v, want %q", text, err, says)

@@ -145,7 +145,7 @@ func (c *cluster) node(id dc.NodeID) *node {
 
 func (n *node) boot() {
 	cfg := agent.Config{Leader: jobsOf(n.id, n.wire), Runner: n, Archive: n.c, Now: n.c.now, Offer: func() *work.Node {
-		labels := map[string]string{"node": n.id.String(), "sandbox": "true", "images": "true", "disks": "true"}
+		labels := map[string]string{"node": n.id.String(), "sandbox": "true", "images": "true", "dc.disks": "true"}
 		return &work.Node{
 			Name: n.id.String(), Capacity: work.Amount{1000, 1024, 0, 0, 100}.Slice(),
 			Draining: n.draining.Load(), Labels: labels,
