@@ -8,6 +8,7 @@ import (
 	"os"
 	"path"
 	"sync/atomic"
+	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -15,6 +16,9 @@ import (
 
 // volumeDir is what tasks get. They do not see lost+found beside it, which some programs would refuse.
 const volumeDir = mountName + "/data"
+
+// syncEvery is how long Linux keeps dirty pages by default.
+const syncEvery = 30 * time.Second
 
 // A filesystem is the mounted ext4.
 type filesystem struct {
@@ -44,7 +48,23 @@ func mountFilesystem(l *loop) (_ *filesystem, err error) {
 		return nil, fmt.Errorf("make the volume's directory: %v", err)
 	}
 	fs.oldErrors, fs.trimmer = fs.counter("errors_count"), startTrimmer(fs)
-	return fs, nil
+	return fs, syncPeriodically()
+}
+
+// syncPeriodically bounds what a snapshot or the next node misses, however the host is tuned. It lasts as long as the
+// process. It has a descriptor of its own, since the kernel reports each error once to a descriptor.
+func syncPeriodically() error {
+	top, err := unix.Open(mountName, unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	go func() {
+		for {
+			time.Sleep(syncEvery)
+			_ = unix.Syncfs(top)
+		}
+	}()
+	return nil
 }
 
 func (fs *filesystem) counter(name string) string {
