@@ -23,13 +23,10 @@ const (
 	scratchPrefix = ".dcctl-"
 	// scratchAge is how long the directory of an interrupted run is kept: as long as its jobs are by default.
 	scratchAge = dc.JobAge
-	// scratchSearchBits are added to the mode if a task of another user must reach what is inside.
-	scratchSearchBits = 0o011
 )
 
 // scratchName matches what newName makes, and no name that a person would choose.
-var scratchName = regexp.MustCompile(
-	`^` + regexp.QuoteMeta(scratchPrefix) + `(each|map|volume|xargs-\w+)-[a-z2-7]{16}$`)
+var scratchName = regexp.MustCompile(`^` + regexp.QuoteMeta(scratchPrefix) + `(each|map|xargs-\w+)-[a-z2-7]{16}$`)
 
 // A scratchArea is the directory of /dc/data in which runs of each and xargs make their scratch directories.
 type scratchArea struct {
@@ -142,11 +139,7 @@ func (a scratchArea) sweep(kind string) (paths []string, err error) {
 		} else if err != nil {
 			return nil, err
 		}
-		mode := info.Mode().Perm()
-		if strings.HasPrefix(e.Name(), scratchPrefix+"volume") {
-			mode &^= scratchSearchBits
-		}
-		if mode != 0o700 { // another user may have renamed a shared directory of the caller's
+		if info.Mode().Perm() != 0o700 { // another user may have renamed a shared directory of the caller's
 			continue
 		}
 		if time.Since(info.ModTime()) > scratchAge {

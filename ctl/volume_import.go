@@ -33,6 +33,7 @@ type volumeImport struct {
 	env      *Env
 	area     scratchArea // the parent of the source
 	from, to dataPath
+	parent   *os.File  // of to
 	user     fileOwner // of the task
 }
 
@@ -44,7 +45,8 @@ func volumeImportCommand() *Command {
 			"imports from /dc/data, it belongs to DIR's owner.\n" +
 			"A task copies the files with their modes, times, links, holes and extended attributes. They keep " +
 			"the owners that an image has given them in /dc/data, and otherwise their own. It needs GNU " +
-			"coreutils on the nodes, and for a DIR of this machine GNU tar on both sides.\n" +
+			"coreutils on the nodes, and for a DIR of this machine GNU tar on both sides, which keeps only ACLs " +
+			"and user.* attributes. A file that has to be given to another owner loses its set-id bits.\n" +
 			"With plain tools: submit a job with both volumes, `own-users: true` and the command `cp -a`.",
 		Example: "dcctl volume import /dc/data/vol/db-old /dc/data/vol/db --disk 100G\n" +
 			"dcctl volume import ./pgdata /dc/data/vol/db --disk 20G --owner 999:999",
@@ -100,7 +102,7 @@ func (o *volumeImport) locate(dir, source string) (err error) {
 		return err
 	}
 	o.to = dataPath{local: filepath.Join(parent.local, name), spec: filepath.Join(parent.spec, name)}
-	o.area.dir = strings.TrimPrefix(parent.spec, "/dc/")
+	o.parent, o.area.dir = parent.dir, strings.TrimPrefix(parent.spec, "/dc/")
 	switch _, err := os.Lstat(o.to.local); {
 	case parent.spec == "" || strings.Contains(name, "$"):
 		return fmt.Errorf("%s cannot be the source of a volume, which is in /dc/data and has no $", source)
@@ -192,7 +194,7 @@ func (o *volumeImport) makeDisk(ctx context.Context) error {
 		return fmt.Errorf("%s has changed during the copy; stop what writes to it, and try again", o.from.local)
 	}
 	o.env.forgetVolume(disk.spec)
-	if err := renameDurably(disk.local, o.to.local); err != nil {
+	if err := o.publish(disk); err != nil {
 		return err
 	}
 	return o.report(before)
@@ -200,26 +202,23 @@ func (o *volumeImport) makeDisk(ctx context.Context) error {
 
 // makeSource lets the task's user reach the source.
 func (o *volumeImport) makeSource(disk scratchDisk) error {
-	if err := os.Mkdir(disk.local, 0o755); err != nil || o.User == "" {
+	source := disk.path + "/disk"
+	if err := os.Mkdir(source, 0o755); err != nil || o.User == "" {
 		return err
 	}
-	dir, err := os.OpenFile(disk.path, os.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
-	if err != nil {
-		return err
-	}
-	defer dir.Close()
-	return cmp.Or(dir.Chmod(0o700|scratchSearchBits),
-		unix.Fchownat(int(dir.Fd()), "disk", int(o.user.uid), int(o.user.gid), unix.AT_SYMLINK_NOFOLLOW))
+	return cmp.Or(os.Chmod(disk.path, 0o700|scratchSearchBits), os.Lchown(source, int(o.user.uid), int(o.user.gid)))
 }
 
-func renameDurably(from, to string) error {
-	parent, err := os.Open(filepath.Dir(to))
+// publish durably gives the source its name.
+func (o *volumeImport) publish(disk scratchDisk) error {
+	parent, err := os.Open(descriptorPath(o.parent))
 	if err != nil {
 		return err
 	}
 	defer parent.Close()
-	if err := unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, unix.RENAME_NOREPLACE); err != nil {
-		return &os.PathError{Op: "rename", Path: to, Err: err}
+	err = unix.Renameat2(int(disk.dir.Fd()), "disk", int(parent.Fd()), filepath.Base(o.to.local), unix.RENAME_NOREPLACE)
+	if err != nil {
+		return &os.PathError{Op: "rename", Path: o.to.local, Err: err}
 	}
 	return parent.Sync()
 }

@@ -98,7 +98,7 @@ func (o *volumeImport) copyFiles(ctx context.Context, scan *importScan) error {
 	defer cancel()
 	tar := exec.CommandContext(ctx, "tar", slices.Concat(tarOptions, []string{"-c", "--sparse", "."})...)
 	var complaints bytes.Buffer
-	tar.Dir, tar.Stderr = o.from.local, &complaints
+	tar.Dir, tar.Stderr = descriptorPath(o.from.dir), &complaints
 	tar.Env = append(tar.Environ(), "TAR_OPTIONS=")
 	archive, err := tar.StdoutPipe()
 	if err == nil {

@@ -96,7 +96,7 @@ func (o *volumeShell) open(ctx context.Context, env *Env, name string, command [
 		if err := tellDir(clone.path, "clone "+url.PathEscape(source.spec)+" disk"); err != nil {
 			return err
 		}
-		o.Name, o.readOnly, source = clone.job, true, clone.dataPath
+		o.Name, o.readOnly, source.spec = clone.job, true, clone.spec
 	}
 	// A disk never shrinks, so the least size leaves it as it is.
 	size := fmt.Sprint(jobspec.MinDiskMiB, "M")
@@ -143,7 +143,8 @@ func volumeTrustCommand() *Command {
 			}
 			_, source, err := findDisk(env, "", args[0])
 			if err == nil {
-				err = tellDir(source.local, "trust-disk")
+				defer source.dir.Close()
+				err = tellDir(descriptorPath(source.dir), "trust-disk")
 			}
 			if err != nil || !env.JSON {
 				return err

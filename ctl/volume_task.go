@@ -18,6 +18,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"missingos/ctl/internal/extract"
 	"missingos/scheduler/driver/session"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc/retry"
@@ -160,6 +161,7 @@ type dataPath struct {
 	local string // on this machine
 	spec  string // as specs name it; empty outside /dc/data
 	owner fileOwner
+	dir   *os.File // stays the same directory if another user changes the path
 }
 
 type fileOwner struct{ uid, gid uint32 }
@@ -176,7 +178,10 @@ func (a scratchArea) findDir(name string) (p dataPath, err error) {
 	if strings.HasPrefix(name+"/", jobspec.DataPath) {
 		name = a.mount + strings.TrimPrefix(name, "/dc")
 	}
-	info, err := os.Stat(name + "/")
+	if p.dir, err = extract.OpenPath(name + "/."); err != nil {
+		return p, fmt.Errorf("%s: %w", name, err)
+	}
+	info, err := p.dir.Stat()
 	if err != nil {
 		return p, err
 	}
@@ -198,46 +203,6 @@ func (a scratchArea) caller() (fileOwner, error) {
 	var who struct{ UID, GID uint32 }
 	err := readStatus(a.mount+"/.dc/whoami", &who)
 	return fileOwner{who.UID, who.GID}, err
-}
-
-// A scratchDisk is the place of a temporary disk. Its job has the name of its scratch directory.
-type scratchDisk struct {
-	*scratch
-	dataPath // need not exist
-	job      string
-}
-
-func (a scratchArea) diskIn(s *scratch) scratchDisk {
-	local := s.path + "/disk"
-	return scratchDisk{
-		scratch: s, dataPath: dataPath{local: local, spec: "/dc" + strings.TrimPrefix(local, a.mount)},
-		job: strings.TrimPrefix(filepath.Base(s.path), scratchPrefix),
-	}
-}
-
-// newScratchDisk first removes the disks that killed commands have left in the area.
-func (e *Env) newScratchDisk(a scratchArea) (scratchDisk, error) {
-	left, _ := a.sweep("volume") // this run does not depend on it
-	for _, path := range left {
-		if _, err := os.Lstat(path + "/disk"); err != nil { // its command may not have taken the lock yet
-			continue
-		}
-		if s, err := lockScratch(path); err == nil {
-			d := a.diskIn(s)
-			e.removeJob(filepath.Join(a.mount, "jobs", d.job))
-			e.removeScratchDisk(d)
-		}
-	}
-	s, err := a.create(a.newName("volume"))
-	if err != nil {
-		return scratchDisk{}, err
-	}
-	return a.diskIn(s), nil
-}
-
-func (e *Env) removeScratchDisk(d scratchDisk) {
-	e.forgetVolume(d.spec)
-	e.removeScratch(d.scratch)
 }
 
 // diskCell returns "" for a disk that is not listed.

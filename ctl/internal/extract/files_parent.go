@@ -16,12 +16,16 @@ const maxLinks = 40
 // descriptorPath names an open file, wherever it has been moved.
 func descriptorPath(f *os.File) string { return fmt.Sprint("/proc/self/fd/", f.Fd()) }
 
+var errNotFollowed = errors.New("is not followed; name the directory itself")
+
 // openParent opens the directory of a target. It follows only the symbolic links of root and of this user: with one of
 // their own, another user could have their files restored into any directory.
 func openParent(target string) (*os.File, error) {
 	path, links := filepath.Dir(target), 0
 	dir, err := openBelow(nil, path, &links)
-	if err != nil {
+	if errors.Is(err, errNotFollowed) {
+		return nil, fmt.Errorf("open %s: %w with --to", path, err)
+	} else if err != nil {
 		return nil, fmt.Errorf("open %s: %w", path, err)
 	}
 	opened, err := dir.Stat()
@@ -34,6 +38,9 @@ func openParent(target string) (*os.File, error) {
 	}
 	return dir, nil
 }
+
+// OpenPath opens a path with O_PATH. It follows only the symbolic links of root and of this user.
+func OpenPath(path string) (*os.File, error) { return openBelow(nil, path, new(int)) }
 
 // openBelow opens a path one name at a time. A relative one begins at from, or if that is nil at the working directory.
 func openBelow(from *os.File, path string, links *int) (*os.File, error) {
@@ -73,8 +80,7 @@ func openEntry(dir *os.File, name string, links *int) (*os.File, error) {
 	case err != nil:
 		return nil, err
 	case st.Uid != 0 && int(st.Uid) != os.Geteuid():
-		return nil, fmt.Errorf("%q is a symbolic link of user %d, and is not followed; "+
-			"name the directory itself with --to", name, st.Uid)
+		return nil, fmt.Errorf("%q is a symbolic link of user %d, and %w", name, st.Uid, errNotFollowed)
 	case *links > maxLinks:
 		return nil, unix.ELOOP
 	}
