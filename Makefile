@@ -77,7 +77,7 @@ LONG_ALONE := missingos/tests/bench/groups $(QUIET)
 .PHONY: test-core test-sim test-tour test-packages test-s3 test-race test-unraced test-daemons test-script
 .PHONY: test-keys test-quiet
 .PHONY: deps-mount long-compute long-daemons long-packages api-baseline compat-fixture restart-fixture
-.PHONY: test-plain soak soak-size share install uninstall package test-package
+.PHONY: test-plain soak soak-size soak-disk share install uninstall package test-package
 .PHONY: bench bench-cell bench-groups bench-scale bench-size bench-peers clean
 
 help: ## this text
@@ -210,6 +210,9 @@ test-long: build ## every test with its long schedule and new seeds, and program
 soak: deps ## the model test with new seeds, for as long as FOR says (needs root)
 	@[ "$$(id -u)" = 0 ] || { echo "make soak needs root" >&2; exit 1; }
 	DC_SOAK='$(FOR)' $(TEST) -v -timeout 0 ./tests/model -run '^TestModel$$'
+
+soak-disk: build ## ten minutes of writes to disks while nearly all of this machine's memory is taken (needs root)
+	tests/software/disk-pressure bin
 
 soak-size: deps ## a cluster with FILES and MEGABYTES loses a disk, replaces a node and gains one (needs root)
 	@[ "$$(id -u)" = 0 ] || { echo "make soak-size needs root" >&2; exit 1; }
