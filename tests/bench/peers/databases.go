@@ -19,13 +19,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const workerName = "w1"
+const (
+	workerName   = "w1"
+	notFirstNode = "n2 or n3"
+)
 
 // A site is where a database keeps its files.
 type site struct {
 	name string
 	dir  string // as this process sees it
 	node string // that runs services for it, if it is /dc/data
+	disk bool   // their volumes are disks
 }
 
 // A database is a load that is ready on one site.
@@ -37,7 +41,7 @@ type database struct {
 // A databaseLoad is one line. Its start gets a site with a directory of its own.
 type databaseLoad struct {
 	name    string
-	service bool // only such a load runs on the worker, where nobody is logged in
+	service bool // only such a load runs on a disk, or on the worker, where nobody is logged in
 	start   func(ctx context.Context, b *bench, at site) (database, error)
 }
 
@@ -63,7 +67,10 @@ func databases(ctx context.Context, b *bench) (err error) {
 	}
 	sites, data := []site{{name: "disk", dir: disk}}, b.stores[0].(*missing).cluster.Mount(1)+"/data"
 	if slices.Contains(wanted, "member") {
-		sites = append(sites, site{"member", data, "n1"})
+		sites = append(sites, site{name: "member", dir: data, node: "n1"})
+	}
+	if slices.Contains(wanted, "volume") {
+		sites = append(sites, site{name: "volume", dir: data, node: "n1", disk: true})
 	}
 	if slices.Contains(wanted, "worker") {
 		stop, err := b.joinWorker(ctx, workerName)
@@ -71,7 +78,7 @@ func databases(ctx context.Context, b *bench) (err error) {
 			return fmt.Errorf("worker: %w", err)
 		}
 		defer stop()
-		sites = append(sites, site{"worker", data, workerName})
+		sites = append(sites, site{name: "worker", dir: data, node: workerName})
 	}
 	if _, err := exec.LookPath("glusterd"); err == nil && slices.Contains(wanted, "GlusterFS") {
 		mount, stop, err := servePeer(ctx, filepath.Join(b.tmp, "gluster-databases"), "gluster_fs")
@@ -94,7 +101,9 @@ func databases(ctx context.Context, b *bench) (err error) {
 
 // compareDatabases runs a load on all sites in turns. The first is the reference.
 func (b *bench) compareDatabases(ctx context.Context, l databaseLoad, sites []site) (err error) {
-	sites = slices.DeleteFunc(slices.Clone(sites), func(at site) bool { return at.node == workerName && !l.service })
+	sites = slices.DeleteFunc(slices.Clone(sites), func(at site) bool {
+		return (at.node == workerName || at.disk) && !l.service
+	})
 	var all []database
 	for _, at := range sites {
 		at.dir = filepath.Join(at.dir, l.name+"-"+at.name)

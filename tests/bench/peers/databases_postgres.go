@@ -16,10 +16,11 @@ import (
 
 // postgresScript runs a server in the working directory. It is completed with the programs' directory and the size of
 // the buffers. The first files are synced by the benchmark, not one by one.
-const postgresScript = `PATH=%s:$PATH; initdb --no-sync --data-checksums --auth=trust data >/dev/null && ` +
+const postgresScript = `PATH=%s:$PATH; ` +
+	`[ -d data ] || initdb --no-sync --data-checksums --auth=trust data >/dev/null && ` +
 	`exec postgres -D data -h 127.0.0.1 -p $PORT_SQL -k "" -c shared_buffers=%s -c log_min_messages=fatal`
 
-// postgresService is completed with the job's name, its constraint, the volume's name and postgresScript.
+// postgresService is completed with the job's name, its constraint, the volume's name and kind, and postgresScript.
 const postgresService = `name: %s
 type: service
 memory: 4G
@@ -27,7 +28,7 @@ stop-signal: INT
 constraints: [%s]
 ports: {sql: 0}
 volumes:
-  /var/lib/db: {source: /dc/data/%s/main, exclusive: true}
+  /var/lib/db: {source: /dc/data/%s/main, %s}
 script: |
   #!/bin/sh -e
   cd /var/lib/db
@@ -114,12 +115,18 @@ func servePostgres(_ context.Context, at site, script string) (port string, stop
 // submitPostgres runs the script as a service on the site's node.
 func (b *bench) submitPostgres(ctx context.Context, at site, script string) (port string, stop func() error, _ error) {
 	mount, name := b.stores[0].(*missing).cluster.Mount(1), filepath.Base(at.dir)
-	constraint := "node == " + at.node
-	if at.node == workerName {
+	constraint, kind := "node == "+at.node, "exclusive: true"
+	switch at.node {
+	case workerName:
 		constraint = "role == worker"
+	case notFirstNode:
+		constraint = "node != n1"
+	}
+	if at.disk {
+		kind = diskOption
 	}
 	submit := asPostgres("cat > " + mount + "/jobs/new") // a worker runs jobs only as their owner
-	submit.Stdin = strings.NewReader(fmt.Sprintf(postgresService, name, constraint, name, script))
+	submit.Stdin = strings.NewReader(fmt.Sprintf(postgresService, name, constraint, name, kind, script))
 	if err := errors.Join(os.Chmod(at.dir, 0o777), submit.Run()); err != nil {
 		return "", nil, err
 	}

@@ -61,8 +61,8 @@ func run() (err error) {
 	flag.StringVar(&args, "args", "", "more arguments of dcd run")
 	flag.StringVar(&only, "only", "", "sections, with commas between: "+strings.Join(names(), ","))
 	flag.StringVar(&b.match, "match", "", "of the sections topics and tables, only the lines with this in them; "+
-		"of files, databases and mount, these loads, with commas between")
-	flag.StringVar(&b.sites, "sites", "member,worker,GlusterFS", "of databases, what to compare with the disk")
+		"of files, databases, disks and mount, these loads, with commas between")
+	flag.StringVar(&b.sites, "sites", "member,volume,worker,GlusterFS", "of databases, what to compare with the disk")
 	flag.IntVar(&b.scale, "scale", 4, "of databases, pgbench's scale (15 MiB each) and the overwritten file's "+
 		"(4 MiB each); of warm, the large file's (64 MiB each) and the small files' (500 each)")
 	flag.Parse()
@@ -153,6 +153,7 @@ var sections = []section{
 	{"files", files},
 	{"warm", warm},
 	{"databases", databases},
+	{"disks", disks},
 	{"s3", objects},
 	{"topics", topics},
 	{"kafka", kafka},
