@@ -122,7 +122,9 @@ func compatible(tasks []Allocation) bool {
 			ports[p] = true
 		}
 	}
-	return !slices.ContainsFunc(tasks, func(a Allocation) bool { return a.Version.Distinct && count[a.Version.Job] > 1 })
+	return !slices.ContainsFunc(tasks, func(a Allocation) bool {
+		return a.Version.Distinct && count[a.Version.Job] > 1
+	})
 }
 
 // immovable says what keeps a placed task on its node; "" if nothing does.
@@ -195,7 +197,8 @@ func (r *round) moveSharers(d *demand, task Allocation, g *diskGroup) string {
 	n := r.keepRoom(g, movers)
 	if n == nil {
 		note(&d.wait.Room, task.Version)
-		return fmt.Sprintf("no other node suits and has room for the %d tasks that must move with its disk", len(movers))
+		return fmt.Sprintf("no other node suits and has room for the %d tasks that must move with its disk",
+			len(movers))
 	}
 	d.wait.Claims = append(d.wait.Claims, Claim{task.Index, n.Id})
 	for _, a := range movers {

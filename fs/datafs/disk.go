@@ -88,7 +88,8 @@ func (f Files) checkDiskImage(ctx context.Context, a file.Attr) error {
 		f.fs.permit(ctx, file.Access{Ino: a.Ino, Want: both}))
 	if errors.Is(err, dc.Denied) {
 		return dc.Errorf(dc.Denied, "", file.DiskImage,
-			"the job must be allowed to read and write it; submit it as the file's owner, or have that allowed: %w", err)
+			"the job must be allowed to read and write it; submit it as the file's owner, or have that allowed: %w",
+			err)
 	}
 	return err
 }

@@ -121,7 +121,7 @@ func (i *Image) MarkMade(ctx context.Context) error {
 	return i.commit(ctx, file.Commit{DiskMade: true})
 }
 
-// commit publishes the writes and then c. It is ordered as they are, so an attempt that is delayed undoes no later write.
+// commit publishes the writes and then c. It is ordered as they are, so a delayed attempt undoes no later write.
 func (i *Image) commit(ctx context.Context, c file.Commit) error {
 	n := i.handle.inode
 	ctx = dc.WithFence(n.fs.onThisNode(ctx), i.handle.condition())

@@ -23,7 +23,8 @@ func withDisk(t *testing.T, test func(x tree, content []byte), opts ...datatest.
 	synctest.Test(t, func(t *testing.T) {
 		x := treeOf(t, datatest.New(t, 3, append(opts, datatest.Groups(groups), datatest.LongLeases())...), 2)
 		x.dirIn(1, "top")
-		a, _, err := x.d.Make(x.ctx(), file.Make{Dir: x.ino("top"), Name: file.DiskImage, Mode: file.Regular, Disk: true})
+		a, _, err := x.d.Make(x.ctx(),
+			file.Make{Dir: x.ino("top"), Name: file.DiskImage, Mode: file.Regular, Disk: true})
 		x.must(err)
 		_, err = x.d.AttachDisk(x.ctx(), a.Ino, 0, 2, true)
 		x.must(err)

@@ -69,7 +69,7 @@ func (c *cluster) awaitWhy(name, says string) {
 	c.t.Helper()
 	c.within(time.Minute, says, func() bool {
 		why, _ := c.jobs.Why(c.t.Context(), c.job(name).Id)
-		return strings.Contains(fmt.Sprintf("%s", why), says)
+		return strings.Contains(why, says)
 	})
 }
 

@@ -152,7 +152,8 @@ func (f *forker) forkEntering(program string, command []string, attr *syscall.Pr
 	sys.UidMappings, sys.GidMappings = b.Mappings()
 	sys.GidMappingsEnableSetgroups = true
 	// The second stage begins as the host's root, since the task's ids may have no permission to run our program.
-	sys.Credential, sys.AmbientCaps = nil, append([]uintptr{unix.CAP_SETUID, unix.CAP_SETGID, unix.CAP_SETPCAP}, kept...)
+	sys.Credential = nil
+	sys.AmbientCaps = append([]uintptr{unix.CAP_SETUID, unix.CAP_SETGID, unix.CAP_SETPCAP}, kept...)
 	pid, err := syscall.ForkExec("/proc/self/exe", append(slices.Clone(os.Args), enterArgument), attr)
 	if theirs.Close(); err != nil {
 		return 0, fmt.Errorf("its user namespace cannot be made (%v): see dcctl doctor", err)

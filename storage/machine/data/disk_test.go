@@ -139,7 +139,8 @@ func TestWriteBackNeitherGetsNorMakesNorChangesADiskImage(t *testing.T) {
 	attach := &command.DataDiskChange{Step: command.DataDiskChange_STEP_ATTACH, Ino: ino, Node: 1}
 	must(&command.DataCommand{Op: &command.DataCommand_Disk{Disk: attach}})
 	delegate := &command.DataDelegate{To: &command.DataDelegation{Id: 7, Node: 1}, Begin: true, Inos: []uint64{ino}}
-	if res := must(&command.DataCommand{Op: &command.DataCommand_Delegate{Delegate: delegate}}); len(res.Delegated) > 0 {
+	op := &command.DataCommand_Delegate{Delegate: delegate}
+	if res := must(&command.DataCommand{Op: op}); len(res.Delegated) > 0 {
 		t.Error("the image was delegated")
 	}
 	batch := func(c *command.DataCommand) *command.DataCommand {

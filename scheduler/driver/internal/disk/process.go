@@ -44,7 +44,8 @@ func (c *Config) runShim(argument string, attr *syscall.SysProcAttr, fds ...uint
 		return 0, err
 	}
 	defer null.Close()
-	return syscall.ForkExec(c.Shim[0], slices.Concat([]string{"dc-shim"}, c.Shim[1:], []string{argument}), &syscall.ProcAttr{
+	args := slices.Concat([]string{"dc-shim"}, c.Shim[1:], []string{argument})
+	return syscall.ForkExec(c.Shim[0], args, &syscall.ProcAttr{
 		Env: []string{"GOMAXPROCS=2", "PATH=" + os.Getenv("PATH")}, Dir: "/", Sys: attr,
 		Files: append([]uintptr{null.Fd(), null.Fd(), null.Fd()}, fds...),
 	})

@@ -114,7 +114,8 @@ func (s *Set) Resume(from *handover.State) (tasks []string) {
 			continue
 		}
 		d := s.addLocked(string(was.Source), was.Image, dc.Principal{})
-		d.token, d.connection, d.mounter = was.Token, os.NewFile(uintptr(fds[0]), "/dev/fuse"), newProcess(fds[1], fds[2])
+		d.token = was.Token
+		d.connection, d.mounter = os.NewFile(uintptr(fds[0]), "/dev/fuse"), newProcess(fds[1], fds[2])
 		for task, who := range was.Users {
 			s.addUserLocked(d, task, who)
 		}

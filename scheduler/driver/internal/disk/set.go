@@ -120,7 +120,8 @@ func (s *Set) addLocked(source string, image uint64, who dc.Principal) *Disk {
 		set: s, source: source, image: image, ready: make(chan struct{}), gone: make(chan struct{}),
 		users: map[string]dc.Principal{}, leaving: map[string]bool{},
 	}
-	d.device = newDevice(who, func(ctx context.Context) (Image, error) { return s.cfg.Open(ctx, image, d.token) }, d.failed)
+	open := func(ctx context.Context) (Image, error) { return s.cfg.Open(ctx, image, d.token) }
+	d.device = newDevice(who, open, d.failed)
 	s.byImage[image] = d
 	return d
 }

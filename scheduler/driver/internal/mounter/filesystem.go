@@ -32,7 +32,8 @@ type filesystem struct {
 
 func mountFilesystem(l *loop) (_ *filesystem, err error) {
 	// Tables of inodes need no initialization, since the holes of the image are zeros.
-	err = unix.Mount(l.device.Name(), mountName, "ext4", unix.MS_NOSUID|unix.MS_NODEV, "errors=remount-ro,noinit_itable")
+	const options = "errors=remount-ro,noinit_itable"
+	err = unix.Mount(l.device.Name(), mountName, "ext4", unix.MS_NOSUID|unix.MS_NODEV, options)
 	if err != nil {
 		return nil, fmt.Errorf("mount ext4: %v; see the node's dmesg", err)
 	}

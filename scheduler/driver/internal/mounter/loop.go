@@ -19,8 +19,8 @@ const (
 	// minGroupBytes is more than the tables of a block group need. ext4 leaves out a last group that cannot hold them.
 	minGroupBytes = 8 * dc.MiB
 
-	// features are named one by one, so that a disk of a new mke2fs mounts on the oldest supported kernel. With meta_bg,
-	// growing moves no block.
+	// features are named one by one, so that a disk of a new mke2fs mounts on the oldest supported kernel. With
+	// meta_bg, growing moves no block.
 	features = "none,has_journal,ext_attr,dir_index,filetype,meta_bg,extent,64bit,flex_bg,sparse_super,large_file," +
 		"huge_file,dir_nlink,extra_isize,metadata_csum"
 
