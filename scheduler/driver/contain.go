@@ -10,6 +10,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"missingos/scheduler/driver/internal/mounter"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
@@ -121,9 +122,9 @@ func (d *Driver) ContainmentGaps() (gaps []string) {
 		gaps = append(gaps, fmt.Sprintf("root's tasks cannot run, for want of user namespaces (%v); "+
 			"raise the sysctl user.max_user_namespaces, and run the daemon outside any user namespace", err))
 	}
-	if _, err := findMkfs(); err != nil {
+	if _, err := mounter.FindProgram("mke2fs"); err != nil {
 		gaps = append(gaps, "tasks with disk cannot run, because mke2fs is missing; install e2fsprogs")
-	} else if _, err := os.Stat(loopControl); err != nil {
+	} else if _, err := os.Stat(mounter.LoopControl); err != nil {
 		gaps = append(gaps, "tasks with disk cannot run, because there are no loop devices; run modprobe loop")
 	}
 	gaps = append(gaps, socketGaps(shim.LandlockABI())...)

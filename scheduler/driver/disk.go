@@ -28,17 +28,14 @@ import (
 
 const (
 	imagePrefix = "disk."
-	loopControl = mounter.LoopControl
 	diskWait    = 3 * time.Second // for another mount of an image to end
 )
 
 // diskImage names the image by this boot. It has no journal, so it must not be mounted after a power cut.
 func (d *Driver) diskImage(task string) string { return filepath.Join(d.dir(task), imagePrefix+d.boot) }
 
-func findMkfs() (string, error) { return mounter.FindProgram("mke2fs") }
-
 func makeDisk(ctx context.Context, image string, sizeBytes int64) error {
-	mkfs, err := findMkfs()
+	mkfs, err := mounter.FindProgram("mke2fs")
 	if err != nil {
 		return err
 	}
