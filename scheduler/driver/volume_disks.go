@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -171,7 +170,7 @@ func (p *Process) closeDisks() bool {
 		case <-ctx.Done():
 		}
 	})
-	if _, err := os.Lstat(p.path(syncedFile)); errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Lstat(p.path(syncedFile)); err != nil {
 		err := d.disks.Sync(ctx, p.name)
 		if ctx.Err() != nil {
 			return false
