@@ -129,14 +129,16 @@ func (x *SvcWatchReply) GetComplete() bool {
 }
 
 type SvcService struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Uid           uint32                 `protobuf:"varint,2,opt,name=uid,proto3" json:"uid,omitempty"` // the owner
-	Gone          bool                   `protobuf:"varint,3,opt,name=gone,proto3" json:"gone,omitempty"`
-	Endpoints     []*work.Endpoint       `protobuf:"bytes,4,rep,name=endpoints,proto3" json:"endpoints,omitempty"` // healthy ones, of all ports
-	Ports         []string               `protobuf:"bytes,5,rep,name=ports,proto3" json:"ports,omitempty"`         // the names of a job's ports, the default one first
-	Routes        []*SvcRoute            `protobuf:"bytes,6,rep,name=routes,proto3" json:"routes,omitempty"`
-	Job           uint64                 `protobuf:"varint,7,opt,name=job,proto3" json:"job,omitempty"` // the job's id
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Name      string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Uid       uint32                 `protobuf:"varint,2,opt,name=uid,proto3" json:"uid,omitempty"` // the owner
+	Gone      bool                   `protobuf:"varint,3,opt,name=gone,proto3" json:"gone,omitempty"`
+	Endpoints []*work.Endpoint       `protobuf:"bytes,4,rep,name=endpoints,proto3" json:"endpoints,omitempty"` // healthy ones, of all ports
+	Ports     []string               `protobuf:"bytes,5,rep,name=ports,proto3" json:"ports,omitempty"`         // the names of a job's ports, the default one first
+	Routes    []*SvcRoute            `protobuf:"bytes,6,rep,name=routes,proto3" json:"routes,omitempty"`
+	Job       uint64                 `protobuf:"varint,7,opt,name=job,proto3" json:"job,omitempty"` // the job's id
+	// Of tasks with reachable: started that run and are not ready. Only peers in private networks use them.
+	Unready       []*work.Endpoint `protobuf:"bytes,8,rep,name=unready,proto3" json:"unready,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -218,6 +220,13 @@ func (x *SvcService) GetJob() uint64 {
 		return x.Job
 	}
 	return 0
+}
+
+func (x *SvcService) GetUnready() []*work.Endpoint {
+	if x != nil {
+		return x.Unready
+	}
+	return nil
 }
 
 // A SvcRoute is an item of the key ingress, in a service's spec or in that of a healthy task.
@@ -316,7 +325,7 @@ const file_svc_service_proto_rawDesc = "" +
 	"\x05names\x18\x02 \x03(\tR\x05names\"Z\n" +
 	"\rSvcWatchReply\x12-\n" +
 	"\bservices\x18\x01 \x03(\v2\x11.dc.v1.SvcServiceR\bservices\x12\x1a\n" +
-	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xcb\x01\n" +
+	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xfb\x01\n" +
 	"\n" +
 	"SvcService\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
@@ -325,7 +334,8 @@ const file_svc_service_proto_rawDesc = "" +
 	"\tendpoints\x18\x04 \x03(\v2\x14.dc.work.v1.EndpointR\tendpoints\x12\x14\n" +
 	"\x05ports\x18\x05 \x03(\tR\x05ports\x12'\n" +
 	"\x06routes\x18\x06 \x03(\v2\x0f.dc.v1.SvcRouteR\x06routes\x12\x10\n" +
-	"\x03job\x18\a \x01(\x04R\x03job\"\xa1\x01\n" +
+	"\x03job\x18\a \x01(\x04R\x03job\x12.\n" +
+	"\aunready\x18\b \x03(\v2\x14.dc.work.v1.EndpointR\aunready\"\xa1\x01\n" +
 	"\bSvcRoute\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x16\n" +
@@ -363,13 +373,14 @@ var file_svc_service_proto_depIdxs = []int32{
 	2, // 1: dc.v1.SvcWatchReply.services:type_name -> dc.v1.SvcService
 	5, // 2: dc.v1.SvcService.endpoints:type_name -> dc.work.v1.Endpoint
 	3, // 3: dc.v1.SvcService.routes:type_name -> dc.v1.SvcRoute
-	0, // 4: dc.v1.Svc.Watch:input_type -> dc.v1.SvcWatchRequest
-	1, // 5: dc.v1.Svc.Watch:output_type -> dc.v1.SvcWatchReply
-	5, // [5:6] is the sub-list for method output_type
-	4, // [4:5] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	5, // 4: dc.v1.SvcService.unready:type_name -> dc.work.v1.Endpoint
+	0, // 5: dc.v1.Svc.Watch:input_type -> dc.v1.SvcWatchRequest
+	1, // 6: dc.v1.Svc.Watch:output_type -> dc.v1.SvcWatchReply
+	6, // [6:7] is the sub-list for method output_type
+	5, // [5:6] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_svc_service_proto_init() }
