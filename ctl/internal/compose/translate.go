@@ -9,6 +9,8 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 	"gopkg.in/yaml.v3"
+
+	"missingos/scheduler/jobspec"
 )
 
 // Variables that every task of a project has.
@@ -27,6 +29,8 @@ type Cluster struct {
 	UID int
 	// InData returns the path that specs have for a file of this machine that is in /dc/data.
 	InData func(path string) (string, bool)
+	// Before014 is set while the cluster may have nodes of release 0.13. The specs then have only keys that it reads.
+	Before014 bool
 }
 
 // An App is a translated project.
@@ -55,6 +59,9 @@ type Service struct {
 	dir       string    // of the project, as specs name it
 	uploads   []upload
 	secrets   []secret
+
+	check      types.HealthCheckConfig // the file's
+	imageCheck jobspec.Check
 }
 
 // A Dependency is a service that must meet a condition before another starts.
@@ -62,6 +69,7 @@ type Dependency struct {
 	Service   string `json:"service"`
 	Condition string `json:"condition"`
 	Required  bool   `json:"required"`
+	Restart   bool   `json:"restart,omitempty"` // the dependent restarts when this service is updated or restarted
 }
 
 // The conditions of a Dependency.
@@ -167,14 +175,15 @@ func (t *translation) addService(name string) *Service {
 	c := t.project.Services[name]
 	s := &Service{
 		Name: name, Job: JobName(t.Name, name), Image: c.Image, Replicas: c.GetScale(),
-		dir: projectDir(t.cluster.UID, t.Name),
+		dir: projectDir(t.cluster.UID, t.Name), check: orZero(c.HealthCheck),
 	}
 	r := t.report("services", name)
 	for _, other := range slices.Sorted(maps.Keys(c.DependsOn)) {
 		if _, enabled := t.project.Services[other]; !enabled {
 			continue // it is not required
 		}
-		d := Dependency{other, cmp.Or(c.DependsOn[other].Condition, Started), c.DependsOn[other].Required}
+		on := c.DependsOn[other]
+		d := Dependency{other, cmp.Or(on.Condition, Started), on.Required, on.Restart}
 		s.DependsOn = append(s.DependsOn, d)
 		first := t.addService(other)
 		if first.Awaited = first.Awaited || d.Condition == Completed; first.Replicas == 0 && d.Condition != Started {
