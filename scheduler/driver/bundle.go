@@ -94,7 +94,7 @@ func (p *Process) container(cwd string) *specs.Spec {
 		Version: "1.0.2", Root: &specs.Root{Path: "rootfs"}, Mounts: p.mounts(),
 		Process: &specs.Process{
 			User: specs.User{UID: p.UID, GID: p.GID, AdditionalGids: p.Groups}, Args: p.Command, Env: p.Env, Cwd: cwd,
-			Capabilities: p.capabilities(), NoNewPrivileges: true,
+			Capabilities: p.capabilities(), NoNewPrivileges: true, ApparmorProfile: p.driver.appArmorProfile,
 		},
 		Linux: &specs.Linux{
 			Namespaces: []specs.LinuxNamespace{{Type: specs.MountNamespace}}, Seccomp: seccomp(),

@@ -78,6 +78,8 @@ type Driver struct {
 	closing chan struct{}
 	follows sync.WaitGroup
 
+	appArmorProfile string // of images; "" for none
+
 	ownV1       map[string]string // the daemon's cgroups, by controller
 	extensions  []Extension
 	unsandboxed atomic.Int64 // of the live tasks

@@ -128,7 +128,7 @@ func (p *parser) check() error {
 	p.checkOverridden("count", s.Count)
 	p.checkOverridden("parallel", s.Parallel)
 	return cmp.Or(p.checkMounts(), p.checkVolumes(), p.checkNetwork(), p.checkIngress(), p.checkOOM(), p.checkArgs(),
-		p.checkSurge(), p.checkPullSecret(), p.checkSbatch(), p.checkDisks(),
+		p.checkSurge(), p.checkPullSecret(), p.checkSbatch(), p.checkDisks(), p.checkDocker(),
 		p.checkDisconnected(), p.checkCheck("health", &s.Health), p.checkCheck("live", &s.Live))
 }
 

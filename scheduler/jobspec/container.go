@@ -31,6 +31,7 @@ func (s *Spec) HealthWith(of *Check) *Check {
 	c.Interval = changed(s.Health.Interval, usual.Interval, c.Interval)
 	c.Timeout = changed(s.Health.Timeout, usual.Timeout, c.Timeout)
 	c.Grace = changed(s.Health.Grace, usual.Grace, c.Grace)
+	c.StartInterval = cmp.Or(s.Health.StartInterval, c.StartInterval)
 	c.Failures = changed(s.Health.Failures, usual.Failures, c.Failures)
 	return &c
 }
@@ -105,7 +106,7 @@ func (p *parser) checkContainer() error {
 	}
 	for _, dir := range p.spec.Tmpfs {
 		for _, v := range p.spec.Volumes {
-			if Within(dir, v.Target) {
+			if dir == v.Target || Within(dir, v.Target) && !p.spec.Docker.Enabled {
 				return refuse(p.seen["tmpfs"], "tmpfs: %.80s is in the volume %.80s", dir, v.Target)
 			}
 		}

@@ -41,7 +41,7 @@ func (s *Spec) keys() []key {
 		{"secrets", s.secrets(), "NAME or FILE=NAME: names in /dc/auth/secrets, as files of /run/secrets"},
 		{"mounts", s.mounts(), "the only paths of /dc that a task sees, each with ro or rw"},
 		{"volumes", s.volumes(), "by path in the task: {source: /dc/data/PATH} or {local: NAME}, read-only, " +
-			"exclusive, disk"},
+			"exclusive, disk, no-copy"},
 		{"ports", portList(&s.Ports), "NAME: NUMBER, 0 for any; the task finds it in PORT_NAME"},
 		{"metrics", text(&s.Metrics, checkPortName), "the name of a port whose /metrics is scraped into /dc/metrics"},
 		{"network", s.network(), "host, or private for a network of its own with only the services in connect"},
@@ -52,6 +52,7 @@ func (s *Spec) keys() []key {
 		{"accept", peers(&s.Accept, same), "jobs that may reach a private service: NAME (of its owner), OWNER/NAME"},
 		{"hosts", s.hosts(), "HOST: NAME, a host name for a service in connect, or for this job"},
 		{"expose", s.expose(), "what the jobs in accept reach: the named ports, or all TCP ports"},
+		{"reachable", s.reachable(), "when peers and published ports reach a private task: once ready, or started"},
 		{"publish", s.publish(), "NAME: [127.0.0.1:]NUMBER[/udp] ..., 0 for any; the node's ports for a private port"},
 		{"egress", boolean(&s.Egress), "a private task may use TCP and DNS outside the cluster"},
 		{
@@ -74,6 +75,7 @@ func (s *Spec) keys() []key {
 		{"disk", amount(&s.Need, work.Disk, 0), "disk space reserved for a task; a contained task cannot use more"},
 		{"gpu", amount(&s.Need, work.GPU, 0), "GPUs reserved for a task; a node's label gpu says how many it has"},
 		{"pids", number(&s.Pids, 16, 1<<22), "a task's limit of processes and threads"},
+		{"ulimits", s.ulimits(), "NAME: SOFT[:HARD], limits of each process: nofile: 65536, memlock: unlimited"},
 		{"time", timeLimit(&s.Time), "a task that runs longer fails: 90s, 2d, 01:30:00, 1-12, unlimited"},
 		{"grace", duration(&s.Grace, 0), "the time that all processes of a task have between SIGTERM and SIGKILL"},
 		{"stop-signal", signal(&s.StopSignal), "sent in place of SIGTERM, or of the StopSignal of the image: INT, 2"},
@@ -89,8 +91,9 @@ func (s *Spec) keys() []key {
 		{"distinct", boolean(&s.Distinct), "never two tasks on one node"},
 		{"together", boolean(&s.Together), "all tasks are placed, or none"},
 		{"preemptible", boolean(&s.Preemptible), "use idle reserved capacity, and be killed when it is needed"},
-	}, s.Health.keys("health", "the task is not ready"), []key{
+	}, s.Docker.keys(), s.Health.keys("health", "the task is not ready"), []key{
 		{"health.grace", duration(&s.Health.Grace, 0), "how long failures do not count before the check first passes"},
+		{"health.start-interval", duration(&s.Health.StartInterval, 100*time.Millisecond), "the interval until then"},
 		{"health.disable", boolean(&s.NoImageHealth), "ignore the Healthcheck of the image"},
 	}, s.Live.keys("live", "the task is restarted"), []key{
 		{"live.grace", duration(&s.Live.Grace, 0), "how long a task may fail the check before it first passes"},

@@ -90,6 +90,15 @@ func (s *Spec) expose() value {
 	}, func(all bool) string { return map[bool]string{true: "all", false: "ports"}[all] })
 }
 
+func (s *Spec) reachable() value {
+	return scalar(textForm, &s.ReachableUnready, func(v string) (bool, error) {
+		if v != "ready" && v != "started" {
+			return false, fmt.Errorf("%.60q is neither ready nor started", v)
+		}
+		return v == "started", nil
+	}, func(unready bool) string { return map[bool]string{true: "started", false: "ready"}[unready] })
+}
+
 func (p *parser) checkNetwork() error {
 	s := p.spec
 	switch {
@@ -105,6 +114,8 @@ func (p *parser) checkNetwork() error {
 		return refuse(p.seen["expose"], "expose needs network: private; all ports of other tasks can be reached")
 	case !s.Private && len(s.Publish) > 0:
 		return refuse(p.seen["publish"], "publish needs network: private; the ports of other tasks are the node's")
+	case !s.Private && s.ReachableUnready:
+		return refuse(p.seen["reachable"], "reachable needs network: private; other tasks can always be reached")
 	case !s.Private && s.Egress:
 		return refuse(p.seen["egress"], "egress needs network: private; other tasks can connect to any address")
 	case s.ExposeAll && !s.Kind.Endless():

@@ -53,6 +53,11 @@ type Spec struct {
 
 	OwnUsers bool // a task without an image is root of a user namespace with its owner's range of ids
 
+	Docker  Docker
+	Ulimits []Ulimit // sorted by name
+
+	ReachableUnready bool // peers and published ports reach a private task that is not ready
+
 	Private         bool     // tasks have a network of their own
 	Connect, Accept []string // the services that they reach, and the jobs that reach them
 
@@ -120,6 +125,8 @@ type Check struct {
 	Port                     string
 	Interval, Timeout, Grace time.Duration
 	Failures                 int
+
+	StartInterval time.Duration `json:",omitempty"` // replaces Interval within Grace, until the check first passes
 }
 
 // Wanted tells whether the spec has the check.

@@ -91,8 +91,10 @@ func ReadWithTrees(text []byte, format012 dc.Gate, trees []string) (*Submission,
 	if kept.unitBLine != 0 {
 		sub.UnitBLine = p.unitBLine
 	}
-	if _, said := kept.seen["own-users"]; said {
-		sub.Key014 = "own-users"
+	for _, name := range []string{"own-users", "ulimits", "reachable", "health.start-interval", "docker"} {
+		if _, said := kept.seen[name]; said {
+			sub.Key014 = name
+		}
 	}
 	if kept.spec.HasDisk() {
 		sub.Key014 = "volumes: disk"

@@ -15,8 +15,11 @@ import (
 	"missingos/srv/dc"
 )
 
-// MaxVolumes limits the volumes of a spec.
+// MaxVolumes limits the volumes of a spec. With docker, it limits only the disks and the local volumes.
 const MaxVolumes = 16
+
+// MaxDockerVolumes limits the volumes of a spec with docker, which often has one for each file of its configuration.
+const MaxDockerVolumes = 64
 
 // A Volume is a directory or a file that a task sees at a path of its own. It has either Source or Local.
 type Volume struct {
@@ -26,12 +29,13 @@ type Volume struct {
 	ReadOnly  bool
 	Exclusive bool  // one task at a time in the whole cluster has Source
 	DiskMiB   int64 // if not 0, Source holds the image of a filesystem of this size, which is the volume
+	NoCopy    bool  // an empty one does not get the files of the image
 }
 
 // sourceVariables are those of a task's environment that a source may contain.
 var sourceVariables = []string{"DC_INDEX", "DC_JOB", "DC_NODE"}
 
-// reservedTargets are mounted by the sandbox. No volume may be at, in or above one of them.
+// reservedTargets are mounted by the sandbox. No volume may be at or in one of them, or without docker above one.
 var reservedTargets = []string{"/dc", "/dev", "/proc", "/sys", "/run/secrets", "/run/dc"}
 
 // SourceFor returns the source of the task that has these DC_ variables.
@@ -51,8 +55,8 @@ func (s *Spec) HasLocalVolume() bool {
 // Overlap tells whether two clean paths are the same, or one is inside the other.
 func Overlap(a, b string) bool { return strings.HasPrefix(a+"/", b+"/") || strings.HasPrefix(b, a+"/") }
 
-// volumes takes the short form: TARGET=SOURCE or TARGET=local:NAME, followed by :read-only, :exclusive and
-// :disk=SIZE.
+// volumes takes the short form: TARGET=SOURCE or TARGET=local:NAME, followed by :read-only, :exclusive, :no-copy
+// and :disk=SIZE.
 func (s *Spec) volumes() value {
 	set := func(item string) error {
 		target, rest, ok := strings.Cut(item, "=")
@@ -73,6 +77,8 @@ func (s *Spec) volumes() value {
 				v.ReadOnly = true
 			case "exclusive":
 				v.Exclusive = true
+			case "no-copy":
+				v.NoCopy = true
 			default:
 				size, ok := strings.CutPrefix(option, "disk=")
 				if !ok {
@@ -103,6 +109,7 @@ func (v *Volume) fields() []key {
 		{"read-only", boolean(&v.ReadOnly), "the task cannot change the volume"},
 		{"exclusive", boolean(&v.Exclusive), "one task at a time has the source, and earlier ones are fenced"},
 		{"disk", v.disk(), "the size of a filesystem that is kept in the source; its tasks run on one node"},
+		{"no-copy", boolean(&v.NoCopy), "with docker: an empty volume does not get the files of the image"},
 	}
 }
 
@@ -141,8 +148,9 @@ func (p *parser) setVolume(target, m *yaml.Node) error {
 
 // addVolume keeps the volumes sorted by target, so that their order in a spec does not restart tasks.
 func (s *Spec) addVolume(v Volume) error {
-	if len(s.Volumes) == MaxVolumes {
-		return fmt.Errorf("more than %d (MaxVolumes)", MaxVolumes)
+	if len(s.Volumes) == MaxDockerVolumes {
+		return fmt.Errorf("more than %d (MaxVolumes), or %d with docker (MaxDockerVolumes)",
+			MaxVolumes, MaxDockerVolumes)
 	}
 	if err := cmp.Or(checkTarget(v.Target), v.checkSource()); err != nil {
 		return fmt.Errorf("%.80s: %w", v.Target, err)
@@ -151,7 +159,7 @@ func (s *Spec) addVolume(v Volume) error {
 		v.Source = path.Clean(v.Source)
 	}
 	for _, other := range s.Volumes {
-		if Overlap(v.Target, other.Target) {
+		if v.Target == other.Target { // see also checkPlainMounts
 			return fmt.Errorf("the targets %.80s and %.80s overlap", other.Target, v.Target)
 		}
 	}
@@ -180,7 +188,7 @@ func checkTarget(target string) error {
 		return errors.New("the target cannot be the root directory; use image for that")
 	}
 	for _, reserved := range reservedTargets {
-		if Overlap(path.Clean(target), reserved) {
+		if Within(path.Clean(target), reserved) {
 			return fmt.Errorf("the target overlaps %s, which the sandbox provides", reserved)
 		}
 	}
@@ -223,8 +231,14 @@ func (p *parser) checkVolumes() error {
 	if len(p.spec.Volumes) > 0 && p.spec.Host {
 		return refuse(p.seen["volumes"], "volumes need a sandbox: leave out host")
 	}
+	onNode := 0
 	for _, v := range p.spec.Volumes {
+		if v.DiskMiB > 0 || v.Local != "" {
+			onNode++
+		}
 		switch {
+		case onNode > MaxVolumes:
+			return refuse(p.seen["volumes"], "volumes: more than %d disks and local volumes (MaxVolumes)", MaxVolumes)
 		case v.Local != "" && p.spec.MapReduce.Enabled:
 			return refuse(p.seen["volumes"], "volumes: %.80s: mapreduce cannot have local volumes", v.Target)
 		case v.Local == "" && !p.spec.mountsAllow(v):

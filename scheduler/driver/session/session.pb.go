@@ -29,6 +29,9 @@ type Start struct {
 	Term          string                 `protobuf:"bytes,3,opt,name=term,proto3" json:"term,omitempty"`         // the value of TERM, with a terminal
 	Debug         bool                   `protobuf:"varint,4,opt,name=debug,proto3" json:"debug,omitempty"`      // the command is a debugger, gdb if it is empty
 	Process       string                 `protobuf:"bytes,5,opt,name=process,proto3" json:"process,omitempty"`   // to debug: a pid on the node, or a name; empty: the driver chooses
+	User          string                 `protobuf:"bytes,6,opt,name=user,proto3" json:"user,omitempty"`         // in a task with an image: USER[:GROUP] of the image, in place of the task's
+	Env           []string               `protobuf:"bytes,7,rep,name=env,proto3" json:"env,omitempty"`           // NAME=VALUE, which replace the task's variables
+	Workdir       string                 `protobuf:"bytes,8,opt,name=workdir,proto3" json:"workdir,omitempty"`   // an absolute path in the task
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -94,6 +97,27 @@ func (x *Start) GetDebug() bool {
 func (x *Start) GetProcess() string {
 	if x != nil {
 		return x.Process
+	}
+	return ""
+}
+
+func (x *Start) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *Start) GetEnv() []string {
+	if x != nil {
+		return x.Env
+	}
+	return nil
+}
+
+func (x *Start) GetWorkdir() string {
+	if x != nil {
+		return x.Workdir
 	}
 	return ""
 }
@@ -301,13 +325,16 @@ var File_session_proto protoreflect.FileDescriptor
 
 const file_session_proto_rawDesc = "" +
 	"\n" +
-	"\rsession.proto\x12\rdc.session.v1\"\x96\x01\n" +
+	"\rsession.proto\x12\rdc.session.v1\"\xd6\x01\n" +
 	"\x05Start\x12\x18\n" +
 	"\acommand\x18\x01 \x03(\tR\acommand\x12/\n" +
 	"\bterminal\x18\x02 \x01(\v2\x13.dc.session.v1.SizeR\bterminal\x12\x12\n" +
 	"\x04term\x18\x03 \x01(\tR\x04term\x12\x14\n" +
 	"\x05debug\x18\x04 \x01(\bR\x05debug\x12\x18\n" +
-	"\aprocess\x18\x05 \x01(\tR\aprocess\"4\n" +
+	"\aprocess\x18\x05 \x01(\tR\aprocess\x12\x12\n" +
+	"\x04user\x18\x06 \x01(\tR\x04user\x12\x10\n" +
+	"\x03env\x18\a \x03(\tR\x03env\x12\x18\n" +
+	"\aworkdir\x18\b \x01(\tR\aworkdir\"4\n" +
 	"\x04Size\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\rR\x04rows\x12\x18\n" +
 	"\acolumns\x18\x02 \x01(\rR\acolumns\"\\\n" +
