@@ -7,7 +7,7 @@ import (
 )
 
 // hostID translates the uid or gid of a file for a user namespace whose root is rootID. If that begins a range, all ids
-// move into it. One that is there already stays, since a file with several names is translated for each.
+// move into it. One that is there already stays, so that a file can be translated twice.
 func hostID(id, rootID uint32) int {
 	switch {
 	case !dc.IsImageID(rootID):

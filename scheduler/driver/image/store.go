@@ -1,8 +1,8 @@
 // Package image unpacks images onto a node's disk, once for all its tasks: an OCI layout, what docker save writes, a
 // root directory, or a tar of one of them, plain, gzip or zstd.
 //
-// Images are not trusted. Nothing is written outside their directory, and devices, set-id bits and extended attributes are left out. It does not pull from
-// registries.
+// Images are not trusted. Nothing is written outside their directory, devices are left out, and no program gets
+// privileges on the host. It does not pull from registries.
 package image
 
 import (
@@ -47,7 +47,7 @@ type Store struct {
 const (
 	rootDir    = "root"
 	configFile = "config" // written last
-	format     = 3        // of what is unpacked; images of another are unpacked again
+	format     = 4        // of what is unpacked; images of another are unpacked again
 	keepUnused = 24 * time.Hour
 )
 
@@ -91,7 +91,7 @@ func (s *Store) GetMapped(ctx context.Context, from fs.FS, name string, uid, roo
 	if err := errors.Join(os.RemoveAll(dir), os.MkdirAll(dir, 0o700)); err != nil {
 		return nil, err
 	}
-	if err = img.unpack(ctx, from, name, reference); err == nil && rootID != 0 {
+	if err = img.unpack(ctx, from, name, reference, rootID); err == nil && rootID != 0 {
 		err = replaceRoot(img.Root, int(rootID))
 	}
 	if err != nil {
@@ -100,14 +100,18 @@ func (s *Store) GetMapped(ctx context.Context, from fs.FS, name string, uid, roo
 	return img, img.commit(dir)
 }
 
-// replaceRoot gives a whole tree the host's ids: see hostID.
+// replaceRoot gives the host's ids to the directories that no layer lists: see hostID.
 func replaceRoot(tree string, rootID int) error {
 	return filepath.WalkDir(tree, func(name string, _ fs.DirEntry, err error) error {
 		var st unix.Stat_t
 		if err = cmp.Or(err, unix.Lstat(name, &st)); err != nil {
 			return err
 		}
-		return os.Lchown(name, hostID(st.Uid, uint32(rootID)), hostID(st.Gid, uint32(rootID)))
+		uid, gid := hostID(st.Uid, uint32(rootID)), hostID(st.Gid, uint32(rootID))
+		if uid == int(st.Uid) && gid == int(st.Gid) { // chown would clear its set-id bits
+			return nil
+		}
+		return os.Lchown(name, uid, gid)
 	})
 }
 
@@ -153,12 +157,13 @@ func fingerprint(from fs.FS, name, reference string, uid uint32) (string, error)
 	return fmt.Sprintf("%x", sum.Sum(nil)[:16]), err
 }
 
-func (img *Image) unpack(ctx context.Context, from fs.FS, name, reference string) error {
+func (img *Image) unpack(ctx context.Context, from fs.FS, name, reference string, rootID uint32) error {
 	info, err := fs.Stat(from, name)
 	if err != nil {
 		return err
 	}
 	u := &unpacker{root: img.Root, left: dc.MaxImageBytes, written: map[[sha256.Size]byte]bool{}, ended: ctx.Err}
+	u.rootID = rootID
 	switch err := errors.Join(os.Mkdir(u.root, 0o755), os.Chmod(u.root, 0o755)); {
 	case err != nil:
 		return err
@@ -179,7 +184,8 @@ func (img *Image) unpack(ctx context.Context, from fs.FS, name, reference string
 		return err
 	}
 	defer inner.Close()
-	if layout := isLayout(inner.FS(), ".") || len(savedImages(inner.FS(), ".")) > 0; !layout && reference != "" {
+	files := withoutPipes{inner.FS()}
+	if layout := isLayout(files, ".") || len(savedImages(files, ".")) > 0; !layout && reference != "" {
 		return errNoTags
 	} else if !layout {
 		return nil
@@ -187,7 +193,7 @@ func (img *Image) unpack(ctx context.Context, from fs.FS, name, reference string
 	if err := os.Rename(u.root, u.root+".layout"); err != nil {
 		return err
 	}
-	return errors.Join(img.unpack(ctx, inner.FS(), ".", reference), os.RemoveAll(u.root+".layout"))
+	return errors.Join(img.unpack(ctx, files, ".", reference, rootID), os.RemoveAll(u.root+".layout"))
 }
 
 // commit marks the image as whole, also after a power cut.

@@ -26,6 +26,7 @@ import (
 // An unpacker writes below a root that nobody else can reach.
 type unpacker struct {
 	root    string
+	rootID  uint32                     // see hostID
 	left    int64                      // bytes
 	written map[[sha256.Size]byte]bool // sums of the paths of this layer, which its whiteouts spare
 	ended   func() error               // of the caller's context
@@ -93,11 +94,16 @@ func (u *unpacker) tree(from fs.FS, dir string) error {
 			return err
 		}
 		a, _ := info.Sys().(file.Attr)
-		h := &tar.Header{Name: name[len(dir):], Mode: int64(info.Mode().Perm()), Uid: int(a.UID), Gid: int(a.GID), ModTime: info.ModTime()}
+		h := &tar.Header{
+			Name: name[len(dir):], Mode: int64(info.Mode().Perm()) | int64(a.Mode&0o7000),
+			Uid: int(a.UID), Gid: int(a.GID), ModTime: info.ModTime(),
+		}
 		var content fs.File
 		switch info.Mode().Type() {
 		case fs.ModeDir:
 			h.Typeflag = tar.TypeDir
+		case fs.ModeNamedPipe:
+			h.Typeflag = tar.TypeFifo
 		case fs.ModeSymlink:
 			h.Typeflag = tar.TypeSymlink
 			h.Linkname, err = fs.ReadLink(from, name)
@@ -138,6 +144,7 @@ func (u *unpacker) entry(h *tar.Header, content io.Reader) error {
 	if err != nil || base == "" {
 		return err
 	}
+	defer keepTimes(dir)()
 	switch gone, hides := strings.CutPrefix(base, whiteout); {
 	case hides && u.belowNewFile(h.Name):
 		return nil
@@ -220,16 +227,15 @@ func (u *unpacker) create(to string, h *tar.Header, content io.Reader) (err erro
 		if f, err = os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600); err == nil {
 			err = errors.Join(u.fill(f, content, h.Size), f.Close())
 		}
+	case tar.TypeFifo:
+		err = unix.Mkfifo(to, 0o600)
 	default:
 		return nil
 	}
-	if err == nil && os.Geteuid() == 0 {
-		err = os.Lchown(to, h.Uid, h.Gid)
-	}
-	if err != nil || h.Typeflag == tar.TypeSymlink {
+	if err != nil {
 		return err
 	}
-	return errors.Join(os.Chmod(to, h.FileInfo().Mode()&(fs.ModePerm|fs.ModeSticky)), os.Chtimes(to, h.ModTime, h.ModTime))
+	return u.setAttributes(to, h)
 }
 
 func (u *unpacker) fill(f *os.File, content io.Reader, size int64) error {

@@ -49,10 +49,22 @@ func (img *Image) LookUp(name string) (*User, error) {
 	return u, nil
 }
 
+// LookUpGroups finds groups by their names or gids.
+func (img *Image) LookUpGroups(names []string) (gids []uint32, _ error) {
+	found, err := user.GetAdditionalGroups(names, bytes.NewReader(img.read("/etc/group")))
+	for _, gid := range found {
+		gids = append(gids, uint32(gid))
+	}
+	return gids, err
+}
+
 // read gives a file of the image, following links inside the image only; nothing if there is no such file.
 func (img *Image) read(name string) []byte {
 	name, err := securejoin.SecureJoin(img.Root, name)
 	if err != nil {
+		return nil
+	}
+	if info, err := os.Stat(name); err != nil || !info.Mode().IsRegular() { // a named pipe would block
 		return nil
 	}
 	f, err := os.Open(name)
