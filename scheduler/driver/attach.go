@@ -168,7 +168,7 @@ func (c *conversation) runBeside(ctx context.Context, pid int, command []string)
 		cgroups = append(cgroups, fd)
 	}
 	if p.Sandbox {
-		pid = innerPID(pid)
+		pid = p.pidInSandbox(pid)
 	}
 	for _, arg := range command {
 		c.order.Command = append(c.order.Command, strings.ReplaceAll(arg, pidWord, strconv.Itoa(pid)))

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"missingos/scheduler/driver/shim"
 )
 
 // wrappers are programs that run others, or that a script waits in. They are rarely the one to debug.
@@ -32,6 +34,9 @@ func (p *Process) debuggees() (all []debuggee) {
 			continue
 		}
 		program, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
+		if program == shim.InitPath {
+			continue
+		}
 		if program != ours && (err == nil || statusField(pid, "Threads") > "1") { // a main thread may end first
 			all = append(all, debuggee{pid, statusField(pid, "Name"), path.Base(program), startTime(pid)})
 		}
@@ -82,9 +87,13 @@ func statusField(pid int, name string) string {
 	return value
 }
 
-// innerPID is the pid of a process in its own namespace.
-func innerPID(pid int) int {
-	pids := statusField(pid, "NSpid")
-	inner, _ := strconv.Atoi(pids[strings.LastIndexByte(pids, '\t')+1:])
+// pidInSandbox is the pid of a process as the shim and debuggers see it, or 0 if it is gone. A container can have a
+// namespace of its own below theirs.
+func (p *Process) pidInSandbox(pid int) int {
+	level, pids := strings.Count(statusField(p.shim.PID, "NSpid"), "\t"), strings.Fields(statusField(pid, "NSpid"))
+	if level >= len(pids) {
+		return 0
+	}
+	inner, _ := strconv.Atoi(pids[level])
 	return inner
 }

@@ -8,12 +8,14 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 
 	specs "github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
+	"missingos/scheduler/driver/image"
 	"missingos/scheduler/driver/shim"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc/pathname"
@@ -50,6 +52,9 @@ func (p *Process) bundle(ctx context.Context) error {
 	if err == nil {
 		err = p.becomeUser(img)
 	}
+	if err == nil && t.Spec.Docker.Enabled {
+		err = p.prepareDocker(ctx, img)
+	}
 	if err != nil {
 		return fmt.Errorf("image %s: %w", t.Spec.Image, err)
 	}
@@ -73,17 +78,30 @@ func (p *Process) bundle(ctx context.Context) error {
 	if err := p.openVolumes(ctx); err != nil {
 		return err
 	}
-	config := p.container(path.Join("/", cmp.Or(t.Spec.ImageWorkdir(), img.Config.WorkingDir, shim.WorkPath)))
-	volumes, err := p.volumeMounts(img.Root)
+	config, err := p.runtimeConfig(img, data)
 	if err != nil {
 		return err
 	}
-	config.Mounts = append(withTmpfs(config.Mounts, p.tmpfsMounts(img.Root)), volumes...)
 	if t.Format013 {
 		p.Task().ImageHealth, p.Task().ImagePorts = img.Health, exposedPorts(t.Spec, img)
 		p.noteImageVolumes(img, config.Mounts)
 	}
 	return writeJSON(p.path(shim.BundleDir+"/config.json"), config)
+}
+
+// runtimeConfig describes the container with all its mounts.
+func (p *Process) runtimeConfig(img *image.Image, data fs.FS) (config *specs.Spec, err error) {
+	cwd := cmp.Or(p.Task().Spec.ImageWorkdir(), img.Config.WorkingDir)
+	if p.Docker != nil {
+		config = p.container(path.Join("/", cwd))
+		p.likeDocker(config)
+		config.Mounts, err = p.dockerMounts(config.Mounts, img.Root, data)
+		return config, err
+	}
+	config = p.container(path.Join("/", cmp.Or(cwd, shim.WorkPath)))
+	volumes, err := p.volumeMounts(img.Root)
+	config.Mounts = append(withTmpfs(config.Mounts, p.tmpfsMounts(img.Root)), volumes...)
+	return config, err
 }
 
 func (p *Process) addNote(note string) { p.Task().ImageNote = JoinNotes(p.Task().ImageNote, note) }
@@ -95,6 +113,7 @@ func (p *Process) container(cwd string) *specs.Spec {
 		Process: &specs.Process{
 			User: specs.User{UID: p.UID, GID: p.GID, AdditionalGids: p.Groups}, Args: p.Command, Env: p.Env, Cwd: cwd,
 			Capabilities: p.capabilities(), NoNewPrivileges: true, ApparmorProfile: p.driver.appArmorProfile,
+			Rlimits: p.runtimeLimits(),
 		},
 		Linux: &specs.Linux{
 			Namespaces: []specs.LinuxNamespace{{Type: specs.MountNamespace}}, Seccomp: seccomp(),
@@ -192,10 +211,12 @@ func (p *Process) bind(kind, path string) specs.Mount {
 	return m
 }
 
-func seccomp() *specs.LinuxSeccomp {
+func seccomp(allowed ...string) *specs.LinuxSeccomp {
 	var denied []string
 	for _, call := range shim.Denied {
-		denied = append(denied, call.Name)
+		if !slices.Contains(allowed, call.Name) {
+			denied = append(denied, call.Name)
+		}
 	}
 	return &specs.LinuxSeccomp{DefaultAction: specs.ActAllow, Syscalls: []specs.LinuxSyscall{
 		{Names: denied, Action: specs.ActErrno},

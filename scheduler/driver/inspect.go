@@ -81,6 +81,9 @@ func (p *Process) RuntimeStacks(ctx context.Context, of inspect.Process) ([]insp
 	case inside && limit > 0 && limit-p.Usage().MemoryBytes < jstackBytes:
 		return nil, fmt.Errorf("jstack needs %d MiB of the task's memory, and less is left", jstackBytes/dc.MiB)
 	}
+	if !inside && p.Docker != nil {
+		of.InnerPID = p.pidInSandbox(of.PID)
+	}
 	return inspect.RuntimeStacks(of, func(command ...string) (_ []byte, err error) {
 		var out toolOutput
 		if inside {

@@ -53,6 +53,9 @@ func (d *Driver) Session(ctx context.Context, a *work.Attempt, start *session.St
 		return c.debug(ctx, start)
 	}
 	c.order.Command = p.expand(start.Command)
+	if err := p.applySettings(&c.order, start); err != nil {
+		return p.sessionError(dc.Invalid, "%v", err)
+	}
 	return c.run(ctx, nil)
 }
 

@@ -17,6 +17,7 @@ import (
 	"syscall"
 	"time"
 
+	oci "github.com/opencontainers/image-spec/specs-go/v1"
 	"golang.org/x/sys/unix"
 
 	"missingos/scheduler/driver/image"
@@ -44,6 +45,8 @@ type Task struct {
 	IDs uint32 `json:",omitempty"`
 	// LowPorts lets the task publish privileged ports.
 	LowPorts bool `json:",omitempty"`
+	// NodeHost is the address or host name at which other nodes reach this one.
+	NodeHost string `json:"-"`
 	// Peers, if set, are those with which the task starts in place of its spec's.
 	Peers *work.Peers `json:"-"`
 	// Contained gives the task a user namespace, and enforces its disk.
@@ -187,6 +190,9 @@ func (p *Process) describe(img *image.Image) {
 	} else if int(p.UID) != os.Geteuid() {
 		dir = "." // the way there is not the owner's
 	}
+	if p.Docker != nil {
+		env = p.dockerEnv()
+	}
 	for _, e := range p.driver.extensions {
 		if e.Env != nil {
 			maps.Copy(env, e.Env(t))
@@ -213,6 +219,13 @@ func (p *Process) describe(img *image.Image) {
 	for _, name := range slices.Sorted(maps.Keys(env)) {
 		p.Env = append(p.Env, name+"="+env[name])
 	}
+	p.describeCommand(config, dir, root)
+	p.limitCommand()
+}
+
+// describeCommand takes the task's directory and the tree as the task sees them.
+func (p *Process) describeCommand(config oci.ImageConfig, dir, root string) {
+	t := p.record.Task
 	if t.Spec.MapReduce.Enabled {
 		p.describeMapReduce(dir, root)
 		return

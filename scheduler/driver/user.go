@@ -101,7 +101,7 @@ func (p *Process) describeAccount(img *image.Image, u *image.User) {
 	if u.Name != "" {
 		p.Account = map[string]string{"USER": u.Name, "LOGNAME": u.Name}
 	}
-	if u.Home != "" {
+	if u.Home != "" && !p.Task().Spec.Docker.Enabled { // see takeDockerAccount
 		img.Config.Env = slices.Insert(img.Config.Env, 0, "HOME="+u.Home) // the image's own HOME comes later, and wins
 	}
 }

@@ -65,18 +65,22 @@ func (p *Process) openVolumes(ctx context.Context) error {
 func (p *Process) volumeMounts(imageRoot string) (mounts []specs.Mount, _ error) {
 	targets, err := shim.ResolveTargets(imageRoot, p.Volumes)
 	for i, target := range targets {
-		m := specs.Mount{Destination: target, Type: "bind", Source: shim.VolumePath(i), Options: []string{"bind"}}
-		if p.RootID == 0 { // see bind
-			if m.Options = append(m.Options, "nosuid", "nodev"); p.Volumes[i].ReadOnly {
-				m.Options = append(m.Options, "ro")
-			}
-		}
 		if info, err := os.Lstat(imageRoot + target); err == nil && info.IsDir() && p.seeds(target, p.Volumes[i]) {
 			p.Volumes[i].Seed = target
 		}
-		mounts = append(mounts, m)
+		mounts = append(mounts, p.volumeMount(i, target))
 	}
 	return mounts, err
+}
+
+func (p *Process) volumeMount(i int, target string) specs.Mount {
+	m := specs.Mount{Destination: target, Type: "bind", Source: shim.VolumePath(i), Options: []string{"bind"}}
+	if p.RootID == 0 { // see bind
+		if m.Options = append(m.Options, "nosuid", "nodev"); p.Volumes[i].ReadOnly {
+			m.Options = append(m.Options, "ro")
+		}
+	}
+	return m
 }
 
 // seeds tells whether a volume gets the image's content while it is empty. Links below /tmp have not been followed.

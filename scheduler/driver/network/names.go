@@ -16,12 +16,9 @@ import (
 // hostNames gives the addresses of the names that a private task resolves besides NAME.svc.dc, as far as they never
 // change.
 func hostNames(s *jobspec.Spec) map[string]netip.Addr {
-	own := netip.AddrFrom4([4]byte{127, 0, 0, 1})
-	names := map[string]netip.Addr{"localhost": own}
-	if needsGateway(s) {
-		own = proxy.TaskAddress
-	}
-	if name, err := os.Hostname(); err == nil && name != "" && name != "localhost" { // the sandbox has the host's
+	own, names := ownAddress(s), map[string]netip.Addr{"localhost": localhost}
+	// The sandbox has the host's name. That of a task with docker is only in its hostsFile.
+	if name, err := os.Hostname(); err == nil && name != "" && name != "localhost" && !s.Docker.Enabled {
 		names[strings.ToLower(name)] = own
 	}
 	for _, a := range s.WithoutLivePeers().Hosts {
@@ -30,6 +27,22 @@ func hostNames(s *jobspec.Spec) map[string]netip.Addr {
 		}
 	}
 	return names
+}
+
+var localhost = netip.AddrFrom4([4]byte{127, 0, 0, 1})
+
+func ownAddress(s *jobspec.Spec) netip.Addr {
+	if needsGateway(s) {
+		return proxy.TaskAddress
+	}
+	return localhost
+}
+
+// ownNames are those of a task with docker. The full one is first, for `hostname -f`.
+func ownNames(t *driver.Task) string {
+	full := strings.TrimSuffix(t.Hostname()+"."+t.Spec.Docker.Domainname, ".")
+	short, _, _ := strings.Cut(full, ".")
+	return strings.Join(slices.Compact([]string{full, t.Hostname(), short}), " ")
 }
 
 func mayHaveHosts(s *jobspec.Spec) bool { return len(s.Hosts) > 0 || s.HasLivePeers() }
@@ -43,6 +56,9 @@ func hostsFile(t *driver.Task) (text []byte) {
 	names := hostNames(t.Spec)
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		text = fmt.Appendf(text, "%s\t%s\n", names[name], name)
+	}
+	if t.Spec.Docker.Enabled {
+		text = fmt.Appendf(text, "%s\t%s\n", ownAddress(t.Spec), ownNames(t))
 	}
 	return append(text, "::1\tlocalhost ip6-localhost ip6-loopback\n"...)
 }

@@ -7,6 +7,7 @@ import (
 	"os"
 	"runtime"
 	"slices"
+	"strings"
 	"sync"
 	"syscall"
 
@@ -187,6 +188,9 @@ func (w *exitWatcher) isFatal(signal unix.Signal, pid int) bool {
 		return false
 	}
 	status := readThreadStatus(pid)
+	if !crash && strings.HasSuffix(status.field("NSpid"), "\t1") { // the kernel discards it for process 1
+		return false
+	}
 	return (status.number("SigCgt", 16)|status.number("SigIgn", 16))&(1<<(signal-1)) == 0
 }
 

@@ -76,7 +76,8 @@ type Brief struct {
 
 	Programs map[string]string `json:",omitempty"` // programs of the host, by their paths in the sandbox
 
-	Slurm Slurm `json:",omitzero"`
+	Slurm  Slurm   `json:",omitzero"`
+	Docker *Docker `json:",omitempty"`
 
 	Contained bool   `json:",omitempty"`
 	RootID    uint32 `json:",omitempty"` // the host's id of the task's uid and gid 0; 0: no user namespace

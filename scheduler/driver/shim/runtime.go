@@ -1,8 +1,8 @@
 package shim
 
 import (
+	"bytes"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -14,7 +14,19 @@ import (
 )
 
 func (s *shim) runtime(args ...string) []string {
-	return slices.Concat(s.Runtime, []string{"--root", bundlePath + "/state", "--log", bundlePath + "/log"}, args)
+	options := []string{"--root", bundlePath + "/state", "--log", bundlePath + "/log", "--log-format", "json"}
+	return slices.Concat(s.Runtime, options, args)
+}
+
+// firstError finds the cause of a failure in a runtime's log.
+func firstError(log []byte) string {
+	for line := range bytes.Lines(log) {
+		var entry struct{ Level, Msg string }
+		if json.Unmarshal(line, &entry) == nil && entry.Level == "error" {
+			return strings.Join(strings.Fields(entry.Msg), " ")
+		}
+	}
+	return ""
 }
 
 // startContainer lets the runtime start the image's process and leave: that becomes the shim's child.
@@ -30,11 +42,10 @@ func (s *shim) startContainer(stdio []int) (int, error) {
 	}
 	if err != nil || ws != 0 {
 		log, _ := os.ReadFile(bundlePath + "/log")
-		_, said, _ := strings.Cut(string(log), "level=error msg=")
-		if said, _, _ = strings.Cut(said, "\n"); s.lacksCommand() {
+		if s.lacksCommand() {
 			return 0, fmt.Errorf("%s: command not found: %w in the image", s.Command[0], fs.ErrNotExist)
 		}
-		return 0, fmt.Errorf("%s: %s %s", s.Runtime[0], exitOf(ws).Reason, said)
+		return 0, fmt.Errorf("%s: %s %s", s.Runtime[0], exitOf(ws).Reason, firstError(log))
 	}
 	digits, err := os.ReadFile(pidFile)
 	if err != nil {
@@ -54,27 +65,13 @@ func (s *shim) lacksCommand() bool {
 		if strings.HasPrefix(path, TreePath+"/") || strings.HasPrefix(path, WorkPath+"/") {
 			return unix.Access(path, unix.F_OK) != unix.ENOENT
 		}
+		if slices.ContainsFunc(s.Volumes, func(v Volume) bool { return within(path, v.Target) }) && s.Docker != nil {
+			return true // the runtime's own words have to do
+		}
 		fd, err := unix.Openat2(image, path, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
 		if err == nil {
 			_ = unix.Close(fd)
 		}
 		return err != unix.ENOENT || !strings.HasPrefix(path, "/")
 	})
-}
-
-// describeExec writes the task's process with another command to a file. Runtimes differ in what an exec inherits by itself.
-func describeExec(file string, command, env []string, terminal *unix.Winsize) error {
-	var config struct{ Process map[string]json.RawMessage }
-	text, err := os.ReadFile(bundlePath + "/config.json")
-	if err = errors.Join(err, json.Unmarshal(text, &config)); err != nil {
-		return err
-	}
-	config.Process["args"], _ = json.Marshal(command)
-	config.Process["env"], _ = json.Marshal(env)
-	if terminal != nil {
-		config.Process["terminal"] = []byte("true")
-		config.Process["consoleSize"] = fmt.Appendf(nil, `{"height":%d,"width":%d}`, terminal.Row, terminal.Col)
-	}
-	text, _ = json.Marshal(config.Process)
-	return os.WriteFile(file, text, 0o600)
 }

@@ -234,7 +234,11 @@ func (b *builder) bundle(s *Brief) {
 	b.do("chown", "/", func() error { return unix.Chown(layers+"/upper", int(s.RootID), int(s.RootID)) })
 	// Without volatile, its end syncs the whole disk.
 	options := fmt.Sprintf("lowerdir=%s,upperdir=%s/upper,workdir=%[2]s/work,volatile", s.Image, layers)
-	b.mount("overlay", BundleDir+"/rootfs", "overlay", unix.MS_NOSUID|unix.MS_NODEV, options)
+	flags := uintptr(unix.MS_NOSUID | unix.MS_NODEV)
+	if s.Docker != nil && s.HasRange() { // all its files have ids of the range
+		flags = unix.MS_NODEV
+	}
+	b.mount("overlay", BundleDir+"/rootfs", "overlay", flags, options)
 	b.bind(BundleDir, root+bundlePath)
 	b.mount("proc", root+"/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "")
 }

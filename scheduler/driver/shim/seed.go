@@ -43,6 +43,9 @@ func (s *shim) prepareImage() error {
 			return fmt.Errorf("volume %s: copy the image's content: %v", v.Target, err)
 		}
 	}
+	if s.Docker != nil {
+		return s.prepareDocker()
+	}
 	return nil
 }
 
@@ -69,7 +72,7 @@ func (b *Brief) seedVolume(v Volume, from, to string) error {
 		s.dirBits = 0o700
 	}
 	switch s.mode = source.Mode(); {
-	case v.OnDisk != "" || v.Disk:
+	case v.OnDisk != "" || v.Disk || v.Private:
 	case top.Mode().Perm() == 0o755: // as it was created; other users of /dc get no right to write
 		s.mode &^= 0o022 | fs.ModeSticky
 	default:
@@ -204,7 +207,9 @@ func (s *seeder) copyEntry(from, to string) error {
 		if err = s.volume.Mkdir(to, 0o700); err == nil {
 			err = s.copyDir(from, to)
 		}
-	default: // an unpacked image has no special files
+	case fs.ModeNamedPipe:
+		err = s.makePipe(to)
+	default: // an unpacked image has no other special files
 		err = s.copyFile(from, to)
 	}
 	if err == nil {
@@ -214,6 +219,15 @@ func (s *seeder) copyEntry(from, to string) error {
 		return err
 	}
 	return errors.Join(s.volume.Chmod(to, mode), s.volume.Chtimes(to, info.ModTime(), info.ModTime()))
+}
+
+func (s *seeder) makePipe(name string) error {
+	dir, err := s.volume.OpenFile(path.Dir(name), unix.O_DIRECTORY, 0)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	return unix.Mkfifoat(int(dir.Fd()), path.Base(name), 0o600)
 }
 
 func (s *seeder) copyFile(from, to string) error {

@@ -23,6 +23,8 @@ type Session struct {
 	Terminal     *unix.Winsize
 	// Debugger runs it outside the task's cgroups. The remaining descriptors are the cgroup.procs of its own.
 	Debugger bool
+
+	User, Workdir string `json:",omitempty"` // only with Brief.Docker
 }
 
 // environment applies Env to the task's variables.
@@ -45,7 +47,9 @@ func (s *shim) spawn(r *Session, stdio []int) (c child, err error) {
 	command, env := r.Command, r.environment(s.Env)
 	if s.Runtime != nil {
 		c.pidFile = fmt.Sprintf("%s/pid.%d", bundlePath, Now())
-		_ = describeExec(c.pidFile+".json", command, env, r.Terminal) // the runtime tells if it is missing
+		if err := s.describeExec(c.pidFile+".json", r); err != nil {
+			return c, err
+		}
 		command = s.runtime("exec", "--pid-file", c.pidFile, "--process", c.pidFile+".json", "task")
 	}
 	defer s.raiseOOMScore()()

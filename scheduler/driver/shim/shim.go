@@ -77,6 +77,8 @@ func Main() int {
 	switch os.Args[len(os.Args)-1] {
 	case enterArgument:
 		return enter()
+	case initArgument:
+		return runInit()
 	case ExitWatchArgument:
 		return watchExit()
 	case debugArgument:

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -18,7 +19,11 @@ func (s *shim) stop(cause Cause, reason string) {
 		targets, stop := s.stopTargets(), cmp.Or(unix.Signal(s.StopSignal), unix.SIGTERM)
 		// A stopped process handles the signal only when it continues. It must continue before its parent ends, or the
 		// kernel sends SIGHUP to its orphaned process group.
-		for _, signal := range []unix.Signal{unix.SIGCONT, stop, unix.SIGCONT} {
+		signals := []unix.Signal{unix.SIGCONT, stop, unix.SIGCONT}
+		if s.Docker != nil && !strings.HasPrefix(readThreadStatus(s.pid).field("State"), "T") {
+			signals = []unix.Signal{stop} // SIGCONT has a meaning for runit and others
+		}
+		for _, signal := range signals {
 			for _, target := range targets {
 				_ = unix.Kill(target, signal) // its processes may have ended
 			}
@@ -32,8 +37,11 @@ const maxListings = 4
 
 // stopTargets returns arguments for kill(2) that cover each process of the task once. They name the pid namespace or
 // process groups, because the kernel signals those atomically: no concurrent fork escapes, and what a signal handler
-// starts is not hit.
+// starts is not hit. With Docker, the first process alone gets the signal.
 func (s *shim) stopTargets() (targets []int) {
+	if s.Docker != nil {
+		return []int{s.pid}
+	}
 	spared := map[int]bool{}
 	for session := range s.spared.Range {
 		spared[session.(int)] = true

@@ -22,6 +22,7 @@ type Volume struct {
 	Disk          bool   `json:",omitempty"` // or else it comes from a mounter
 	Dir, ReadOnly bool
 	Seed          string `json:",omitempty"` // a directory of the image, without symbolic links, to copy if it is empty
+	Private       bool   `json:",omitempty"` // no other user of /dc can reach it, so it can have any mode of Seed
 }
 
 const (
@@ -31,6 +32,11 @@ const (
 
 // provided are the paths that no volume may be at, in or above.
 var provided = []string{TreePath, "/dev", "/proc", "/sys", "/run/dc", SecretsPath}
+
+// IsProvided tells whether a path is in one of the sandbox's own mounts.
+func IsProvided(p string) bool {
+	return slices.ContainsFunc(provided, func(dir string) bool { return within(p, dir) })
+}
 
 // VolumePath is where the sandbox of an image has a volume, for the runtime to mount.
 func VolumePath(i int) string { return volumesPath + "/" + strconv.Itoa(i) }

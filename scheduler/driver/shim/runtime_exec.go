@@ -1,0 +1,101 @@
+package shim
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+
+	"github.com/moby/sys/user"
+	specs "github.com/opencontainers/runtime-spec/specs-go"
+	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc"
+)
+
+const maxAccountBytes = 4 * dc.MiB // that are read of a container's passwd and group
+
+// Capabilities are those of a container's process. Users other than root gain them only through their programs.
+func Capabilities(uid uint32, all []string) *specs.LinuxCapabilities {
+	if uid != 0 {
+		return &specs.LinuxCapabilities{Bounding: all}
+	}
+	return &specs.LinuxCapabilities{Bounding: all, Effective: all, Permitted: all}
+}
+
+// describeExec writes the task's process with the command of a session to a file. Runtimes differ in what an exec
+// inherits by itself.
+func (s *shim) describeExec(file string, r *Session) error {
+	var config struct{ Process specs.Process }
+	text, err := os.ReadFile(bundlePath + "/config.json")
+	if err = errors.Join(err, json.Unmarshal(text, &config)); err != nil {
+		return err
+	}
+	p := &config.Process
+	if r.User != "" {
+		if err := s.switchUser(p, r.User); err != nil {
+			return fmt.Errorf("user %.80s: %v", r.User, err)
+		}
+	}
+	p.Args, p.Env, p.Cwd = r.Command, r.environment(p.Env), cmp.Or(r.Workdir, p.Cwd)
+	if r.Terminal != nil {
+		p.Terminal, p.ConsoleSize = true, &specs.Box{Height: uint(r.Terminal.Row), Width: uint(r.Terminal.Col)}
+	}
+	text, _ = json.Marshal(p)
+	return os.WriteFile(file, text, 0o600)
+}
+
+// switchUser goes by the container's present files, since entry points add users and change their ids.
+func (s *shim) switchUser(p *specs.Process, name string) error {
+	u, err := user.GetExecUser(name, nil, s.readInContainer("/etc/passwd"), s.readInContainer("/etc/group"))
+	if err != nil {
+		return err
+	}
+	uid, gid := uint32(u.Uid), uint32(u.Gid)
+	if uid >= dc.LastImageID && uid != s.UID || gid >= dc.LastImageID && gid != s.GID {
+		return fmt.Errorf("its uid and gid must be below %d, or the task's", dc.LastImageID)
+	}
+	groups := append([]uint32{gid}, s.Docker.Groups...)
+	for _, gid := range u.Sgids {
+		if gid < dc.LastImageID && !slices.Contains(groups, uint32(gid)) {
+			groups = append(groups, uint32(gid))
+		}
+	}
+	p.User = specs.User{UID: uid, GID: gid, AdditionalGids: groups}
+	p.Capabilities = Capabilities(uid, p.Capabilities.Bounding)
+	if !s.Docker.FixedHome {
+		p.Env = (&Session{Env: []string{"HOME=" + cmp.Or(u.Home, "/")}}).environment(p.Env)
+	}
+	return nil
+}
+
+// readInContainer returns nothing but for a regular file that belongs to one of the container's users, or that all may
+// read. The shim is the host's root, and the task can make the name a link to anything.
+func (s *shim) readInContainer(name string) io.Reader {
+	text := &bytes.Buffer{}
+	top, err := unix.Open(fmt.Sprintf("/proc/%d/root", s.firstPID.Load()), unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return text
+	}
+	defer unix.Close(top)
+	how := &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS}
+	fd, err := unix.Openat2(top, name, how)
+	if err != nil {
+		return text
+	}
+	defer unix.Close(fd)
+	var st unix.Stat_t
+	if unix.Fstat(fd, &st) != nil || st.Mode&unix.S_IFMT != unix.S_IFREG ||
+		st.Mode&unix.S_IROTH == 0 && !dc.InImageRange(s.RootID, st.Uid) {
+		return text
+	}
+	if f, err := os.Open(fmt.Sprint("/proc/self/fd/", fd)); err == nil {
+		_, _ = io.CopyN(text, f, min(st.Size, maxAccountBytes)) // the files of /proc have no size
+		f.Close()
+	}
+	return text
+}
