@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/doctor/doctorpb"
 )
@@ -49,7 +50,28 @@ func JudgeNetwork(nodes []*doctorpb.Facts) []Finding {
 		reach = fmt.Sprintf("each node that answers reaches the %d that it has tried", peers)
 	}
 	findings := answers.or("nodes", fmt.Sprintf("%d of %[1]d answer", len(nodes)))
-	return append(findings, links.or("network", reach)...)
+	return slices.Concat(findings, links.or("network", reach), judgePorts(nodes))
+}
+
+// judgePorts has a finding for each node whose tasks others cannot reach, and none if no port was tried. It only warns,
+// because a cluster that runs no services does not need those ports.
+func judgePorts(nodes []*doctorpb.Facts) []Finding {
+	const check = "firewall"
+	if !slices.ContainsFunc(nodes, func(f *doctorpb.Facts) bool { return f.PortsTried > 0 }) {
+		return nil
+	}
+	advice := fmt.Sprintf("Open the TCP ports %d to 65535 between all nodes. The ingress and private networks need them.",
+		dc.FirstDynamicPort)
+	var faults merger
+	for _, f := range nodes {
+		for _, u := range f.PortsBlocked {
+			faults.add(f.Node, Finding{
+				Check: check, Level: Warning, Advice: advice,
+				Text: fmt.Sprintf("cannot reach the ports of tasks on %s at %s (%s)", u.Node, u.Address, u.Reason),
+			})
+		}
+	}
+	return faults.or(check, "the ports of tasks that were tried are open between the nodes")
 }
 
 // JudgeSize warns of a cluster that cannot lose a node. Workers hold no replicas, so they do not count.

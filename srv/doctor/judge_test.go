@@ -177,3 +177,18 @@ func FuzzUpdatedbConf(f *testing.F) {
 		}
 	})
 }
+
+func TestAFirewallOnTwentyThousandNodesIsOneFindingForEach(t *testing.T) {
+	const tried = 16
+	nodes := healthy(20_000)
+	for i, f := range nodes {
+		for f.PortsTried < tried {
+			f.PortsTried++
+			peer := nodes[(i+int(f.PortsTried))%len(nodes)]
+			f.PortsBlocked = append(f.PortsBlocked, &doctorpb.Unreachable{Node: peer.Node, Reason: "no answer"})
+		}
+	}
+	if got := judgePorts(nodes); len(got) != len(nodes) || len(got[0].Nodes) != tried {
+		t.Errorf("got %d findings, of which the first is %+v", len(got), got[0])
+	}
+}

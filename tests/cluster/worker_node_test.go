@@ -15,6 +15,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/srv/doctor/doctorpb"
 	"missingos/srv/pki"
 )
 
@@ -28,6 +29,7 @@ func init() {
 	everyMethod(rows, socketOnly, "dc.cut.v1.Schedules", "Set", "Remove", "Show", "Begin")
 	everyMethod(rows, closed, "dc.v1.Daemon", "Finalize", "Describe", "Restart")
 	everyMethod(rows, closed, "dc.doctor.v1.Node", "Examine")
+	everyMethod(rows, asNode, "dc.doctor.v1.Node", "OpenPort")
 	everyMethod(rows, socketOnly, "dc.cut.v1.Backup", "Take", "Rows", "Blocks", "ReadBlock", "Files", "SetLast",
 		"Last", "Writers", "WritePacks")
 	everyMethod(rows, socketOnly, "dc.v1.Admin", "Status", "Token", "Drain", "MoveGroup", "CompareGroup", "Remove",
@@ -74,6 +76,7 @@ func checkNodeServices(t *testing.T, w *workerWorld) {
 	}
 	w.check(t, 0, []rpcCase{
 		{"the time", w.idle, wall, &dcpb.ClockRequest{}, succeeds},
+		{"a port to try", w.idle, doctorpb.Node_OpenPort_FullMethodName, &doctorpb.OpenPortRequest{}, succeeds},
 		{"confirming a leader", w.daemon, wall, &dcpb.ClockRequest{ConfirmGroup: uint64(dc.MetaGroup)}, refused},
 		{"in a member's name", dc.System(1), wall, &dcpb.ClockRequest{}, refused},
 		{"a user's method", w.alice, forward, relayed(dcpb.Proc_List_FullMethodName), succeeds},

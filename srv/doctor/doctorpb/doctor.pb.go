@@ -24,6 +24,94 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type OpenPortRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *dcpb.Header           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OpenPortRequest) Reset() {
+	*x = OpenPortRequest{}
+	mi := &file_doctor_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OpenPortRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OpenPortRequest) ProtoMessage() {}
+
+func (x *OpenPortRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_doctor_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OpenPortRequest.ProtoReflect.Descriptor instead.
+func (*OpenPortRequest) Descriptor() ([]byte, []int) {
+	return file_doctor_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *OpenPortRequest) GetHeader() *dcpb.Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+type OpenPortReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Port          uint32                 `protobuf:"varint,1,opt,name=port,proto3" json:"port,omitempty"` // 0 if the node runs no tasks
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OpenPortReply) Reset() {
+	*x = OpenPortReply{}
+	mi := &file_doctor_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OpenPortReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OpenPortReply) ProtoMessage() {}
+
+func (x *OpenPortReply) ProtoReflect() protoreflect.Message {
+	mi := &file_doctor_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OpenPortReply.ProtoReflect.Descriptor instead.
+func (*OpenPortReply) Descriptor() ([]byte, []int) {
+	return file_doctor_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *OpenPortReply) GetPort() uint32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
 type ExamineRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *dcpb.Header           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -33,7 +121,7 @@ type ExamineRequest struct {
 
 func (x *ExamineRequest) Reset() {
 	*x = ExamineRequest{}
-	mi := &file_doctor_proto_msgTypes[0]
+	mi := &file_doctor_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -45,7 +133,7 @@ func (x *ExamineRequest) String() string {
 func (*ExamineRequest) ProtoMessage() {}
 
 func (x *ExamineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_doctor_proto_msgTypes[0]
+	mi := &file_doctor_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -58,7 +146,7 @@ func (x *ExamineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExamineRequest.ProtoReflect.Descriptor instead.
 func (*ExamineRequest) Descriptor() ([]byte, []int) {
-	return file_doctor_proto_rawDescGZIP(), []int{0}
+	return file_doctor_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *ExamineRequest) GetHeader() *dcpb.Header {
@@ -78,7 +166,7 @@ type AlertsRequest struct {
 
 func (x *AlertsRequest) Reset() {
 	*x = AlertsRequest{}
-	mi := &file_doctor_proto_msgTypes[1]
+	mi := &file_doctor_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -90,7 +178,7 @@ func (x *AlertsRequest) String() string {
 func (*AlertsRequest) ProtoMessage() {}
 
 func (x *AlertsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_doctor_proto_msgTypes[1]
+	mi := &file_doctor_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -103,7 +191,7 @@ func (x *AlertsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlertsRequest.ProtoReflect.Descriptor instead.
 func (*AlertsRequest) Descriptor() ([]byte, []int) {
-	return file_doctor_proto_rawDescGZIP(), []int{1}
+	return file_doctor_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *AlertsRequest) GetHeader() *dcpb.Header {
@@ -129,7 +217,7 @@ type AlertsReply struct {
 
 func (x *AlertsReply) Reset() {
 	*x = AlertsReply{}
-	mi := &file_doctor_proto_msgTypes[2]
+	mi := &file_doctor_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -141,7 +229,7 @@ func (x *AlertsReply) String() string {
 func (*AlertsReply) ProtoMessage() {}
 
 func (x *AlertsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_doctor_proto_msgTypes[2]
+	mi := &file_doctor_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -154,7 +242,7 @@ func (x *AlertsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlertsReply.ProtoReflect.Descriptor instead.
 func (*AlertsReply) Descriptor() ([]byte, []int) {
-	return file_doctor_proto_rawDescGZIP(), []int{2}
+	return file_doctor_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *AlertsReply) GetText() []byte {
@@ -187,13 +275,17 @@ type Facts struct {
 	WebWithoutLogin    bool                   `protobuf:"varint,18,opt,name=web_without_login,json=webWithoutLogin,proto3" json:"web_without_login,omitempty"` // the mode is enforce, and the web listener serves callers who have not signed in
 	Limits             []*Limit               `protobuf:"bytes,19,rep,name=limits,proto3" json:"limits,omitempty"`                                             // since 0.14
 	NoDisks            string                 `protobuf:"bytes,20,opt,name=no_disks,json=noDisks,proto3" json:"no_disks,omitempty"`                            // why its tasks cannot have volumes that are disks: "fault; advice"
+	NoImages           string                 `protobuf:"bytes,21,opt,name=no_images,json=noImages,proto3" json:"no_images,omitempty"`                         // why its sandboxes cannot have images: "fault; advice"
+	KernelGaps         []string               `protobuf:"bytes,22,rep,name=kernel_gaps,json=kernelGaps,proto3" json:"kernel_gaps,omitempty"`                   // the features that its kernel lacks; each is "fault; advice"
+	PortsTried         uint32                 `protobuf:"varint,23,opt,name=ports_tried,json=portsTried,proto3" json:"ports_tried,omitempty"`                  // on how many nodes it has tried a port of tasks
+	PortsBlocked       []*Unreachable         `protobuf:"bytes,24,rep,name=ports_blocked,json=portsBlocked,proto3" json:"ports_blocked,omitempty"`             // those of them that it could not connect to
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
 
 func (x *Facts) Reset() {
 	*x = Facts{}
-	mi := &file_doctor_proto_msgTypes[3]
+	mi := &file_doctor_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -205,7 +297,7 @@ func (x *Facts) String() string {
 func (*Facts) ProtoMessage() {}
 
 func (x *Facts) ProtoReflect() protoreflect.Message {
-	mi := &file_doctor_proto_msgTypes[3]
+	mi := &file_doctor_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -218,7 +310,7 @@ func (x *Facts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Facts.ProtoReflect.Descriptor instead.
 func (*Facts) Descriptor() ([]byte, []int) {
-	return file_doctor_proto_rawDescGZIP(), []int{3}
+	return file_doctor_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Facts) GetNode() string {
@@ -361,6 +453,34 @@ func (x *Facts) GetNoDisks() string {
 	return ""
 }
 
+func (x *Facts) GetNoImages() string {
+	if x != nil {
+		return x.NoImages
+	}
+	return ""
+}
+
+func (x *Facts) GetKernelGaps() []string {
+	if x != nil {
+		return x.KernelGaps
+	}
+	return nil
+}
+
+func (x *Facts) GetPortsTried() uint32 {
+	if x != nil {
+		return x.PortsTried
+	}
+	return 0
+}
+
+func (x *Facts) GetPortsBlocked() []*Unreachable {
+	if x != nil {
+		return x.PortsBlocked
+	}
+	return nil
+}
+
 // Limit is one of the kernel's limits, with its present use.
 type Limit struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -373,7 +493,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_doctor_proto_msgTypes[4]
+	mi := &file_doctor_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -385,7 +505,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_doctor_proto_msgTypes[4]
+	mi := &file_doctor_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -398,7 +518,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_doctor_proto_rawDescGZIP(), []int{4}
+	return file_doctor_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Limit) GetName() string {
@@ -439,7 +559,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_doctor_proto_msgTypes[5]
+	mi := &file_doctor_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -451,7 +571,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_doctor_proto_msgTypes[5]
+	mi := &file_doctor_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -464,7 +584,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_doctor_proto_rawDescGZIP(), []int{5}
+	return file_doctor_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Disk) GetDir() string {
@@ -541,7 +661,7 @@ type Unreachable struct {
 
 func (x *Unreachable) Reset() {
 	*x = Unreachable{}
-	mi := &file_doctor_proto_msgTypes[6]
+	mi := &file_doctor_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -553,7 +673,7 @@ func (x *Unreachable) String() string {
 func (*Unreachable) ProtoMessage() {}
 
 func (x *Unreachable) ProtoReflect() protoreflect.Message {
-	mi := &file_doctor_proto_msgTypes[6]
+	mi := &file_doctor_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -566,7 +686,7 @@ func (x *Unreachable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unreachable.ProtoReflect.Descriptor instead.
 func (*Unreachable) Descriptor() ([]byte, []int) {
-	return file_doctor_proto_rawDescGZIP(), []int{6}
+	return file_doctor_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Unreachable) GetNode() string {
@@ -594,14 +714,18 @@ var File_doctor_proto protoreflect.FileDescriptor
 
 const file_doctor_proto_rawDesc = "" +
 	"\n" +
-	"\fdoctor.proto\x12\fdc.doctor.v1\x1a\fheader.proto\"7\n" +
+	"\fdoctor.proto\x12\fdc.doctor.v1\x1a\fheader.proto\"8\n" +
+	"\x0fOpenPortRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"#\n" +
+	"\rOpenPortReply\x12\x12\n" +
+	"\x04port\x18\x01 \x01(\rR\x04port\"7\n" +
 	"\x0eExamineRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"J\n" +
 	"\rAlertsRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04json\x18\x02 \x01(\bR\x04json\"!\n" +
 	"\vAlertsReply\x12\x12\n" +
-	"\x04text\x18\x01 \x01(\fR\x04text\"\xc2\x05\n" +
+	"\x04text\x18\x01 \x01(\fR\x04text\"\xe1\x06\n" +
 	"\x05Facts\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1b\n" +
 	"\tno_answer\x18\x02 \x01(\tR\bnoAnswer\x12\x17\n" +
@@ -624,7 +748,13 @@ const file_doctor_proto_rawDesc = "" +
 	"\aindexed\x18\x11 \x01(\bR\aindexed\x12*\n" +
 	"\x11web_without_login\x18\x12 \x01(\bR\x0fwebWithoutLogin\x12+\n" +
 	"\x06limits\x18\x13 \x03(\v2\x13.dc.doctor.v1.LimitR\x06limits\x12\x19\n" +
-	"\bno_disks\x18\x14 \x01(\tR\anoDisks\"A\n" +
+	"\bno_disks\x18\x14 \x01(\tR\anoDisks\x12\x1b\n" +
+	"\tno_images\x18\x15 \x01(\tR\bnoImages\x12\x1f\n" +
+	"\vkernel_gaps\x18\x16 \x03(\tR\n" +
+	"kernelGaps\x12\x1f\n" +
+	"\vports_tried\x18\x17 \x01(\rR\n" +
+	"portsTried\x12>\n" +
+	"\rports_blocked\x18\x18 \x03(\v2\x19.dc.doctor.v1.UnreachableR\fportsBlocked\"A\n" +
 	"\x05Limit\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04used\x18\x02 \x01(\x04R\x04used\x12\x10\n" +
@@ -648,9 +778,10 @@ const file_doctor_proto_rawDesc = "" +
 	"\x06Doctor\x12A\n" +
 	"\n" +
 	"ExamineAll\x12\x1c.dc.doctor.v1.ExamineRequest\x1a\x13.dc.doctor.v1.Facts0\x01\x12@\n" +
-	"\x06Alerts\x12\x1b.dc.doctor.v1.AlertsRequest\x1a\x19.dc.doctor.v1.AlertsReply2D\n" +
+	"\x06Alerts\x12\x1b.dc.doctor.v1.AlertsRequest\x1a\x19.dc.doctor.v1.AlertsReply2\x8c\x01\n" +
 	"\x04Node\x12<\n" +
-	"\aExamine\x12\x1c.dc.doctor.v1.ExamineRequest\x1a\x13.dc.doctor.v1.FactsB\x1fZ\x1dmissingos/srv/doctor/doctorpbb\x06proto3"
+	"\aExamine\x12\x1c.dc.doctor.v1.ExamineRequest\x1a\x13.dc.doctor.v1.Facts\x12F\n" +
+	"\bOpenPort\x12\x1d.dc.doctor.v1.OpenPortRequest\x1a\x1b.dc.doctor.v1.OpenPortReplyB\x1fZ\x1dmissingos/srv/doctor/doctorpbb\x06proto3"
 
 var (
 	file_doctor_proto_rawDescOnce sync.Once
@@ -664,34 +795,40 @@ func file_doctor_proto_rawDescGZIP() []byte {
 	return file_doctor_proto_rawDescData
 }
 
-var file_doctor_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_doctor_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_doctor_proto_goTypes = []any{
-	(*ExamineRequest)(nil), // 0: dc.doctor.v1.ExamineRequest
-	(*AlertsRequest)(nil),  // 1: dc.doctor.v1.AlertsRequest
-	(*AlertsReply)(nil),    // 2: dc.doctor.v1.AlertsReply
-	(*Facts)(nil),          // 3: dc.doctor.v1.Facts
-	(*Limit)(nil),          // 4: dc.doctor.v1.Limit
-	(*Disk)(nil),           // 5: dc.doctor.v1.Disk
-	(*Unreachable)(nil),    // 6: dc.doctor.v1.Unreachable
-	(*dcpb.Header)(nil),    // 7: dc.v1.Header
+	(*OpenPortRequest)(nil), // 0: dc.doctor.v1.OpenPortRequest
+	(*OpenPortReply)(nil),   // 1: dc.doctor.v1.OpenPortReply
+	(*ExamineRequest)(nil),  // 2: dc.doctor.v1.ExamineRequest
+	(*AlertsRequest)(nil),   // 3: dc.doctor.v1.AlertsRequest
+	(*AlertsReply)(nil),     // 4: dc.doctor.v1.AlertsReply
+	(*Facts)(nil),           // 5: dc.doctor.v1.Facts
+	(*Limit)(nil),           // 6: dc.doctor.v1.Limit
+	(*Disk)(nil),            // 7: dc.doctor.v1.Disk
+	(*Unreachable)(nil),     // 8: dc.doctor.v1.Unreachable
+	(*dcpb.Header)(nil),     // 9: dc.v1.Header
 }
 var file_doctor_proto_depIdxs = []int32{
-	7, // 0: dc.doctor.v1.ExamineRequest.header:type_name -> dc.v1.Header
-	7, // 1: dc.doctor.v1.AlertsRequest.header:type_name -> dc.v1.Header
-	5, // 2: dc.doctor.v1.Facts.disk:type_name -> dc.doctor.v1.Disk
-	6, // 3: dc.doctor.v1.Facts.unreachable:type_name -> dc.doctor.v1.Unreachable
-	4, // 4: dc.doctor.v1.Facts.limits:type_name -> dc.doctor.v1.Limit
-	0, // 5: dc.doctor.v1.Doctor.ExamineAll:input_type -> dc.doctor.v1.ExamineRequest
-	1, // 6: dc.doctor.v1.Doctor.Alerts:input_type -> dc.doctor.v1.AlertsRequest
-	0, // 7: dc.doctor.v1.Node.Examine:input_type -> dc.doctor.v1.ExamineRequest
-	3, // 8: dc.doctor.v1.Doctor.ExamineAll:output_type -> dc.doctor.v1.Facts
-	2, // 9: dc.doctor.v1.Doctor.Alerts:output_type -> dc.doctor.v1.AlertsReply
-	3, // 10: dc.doctor.v1.Node.Examine:output_type -> dc.doctor.v1.Facts
-	8, // [8:11] is the sub-list for method output_type
-	5, // [5:8] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	9,  // 0: dc.doctor.v1.OpenPortRequest.header:type_name -> dc.v1.Header
+	9,  // 1: dc.doctor.v1.ExamineRequest.header:type_name -> dc.v1.Header
+	9,  // 2: dc.doctor.v1.AlertsRequest.header:type_name -> dc.v1.Header
+	7,  // 3: dc.doctor.v1.Facts.disk:type_name -> dc.doctor.v1.Disk
+	8,  // 4: dc.doctor.v1.Facts.unreachable:type_name -> dc.doctor.v1.Unreachable
+	6,  // 5: dc.doctor.v1.Facts.limits:type_name -> dc.doctor.v1.Limit
+	8,  // 6: dc.doctor.v1.Facts.ports_blocked:type_name -> dc.doctor.v1.Unreachable
+	2,  // 7: dc.doctor.v1.Doctor.ExamineAll:input_type -> dc.doctor.v1.ExamineRequest
+	3,  // 8: dc.doctor.v1.Doctor.Alerts:input_type -> dc.doctor.v1.AlertsRequest
+	2,  // 9: dc.doctor.v1.Node.Examine:input_type -> dc.doctor.v1.ExamineRequest
+	0,  // 10: dc.doctor.v1.Node.OpenPort:input_type -> dc.doctor.v1.OpenPortRequest
+	5,  // 11: dc.doctor.v1.Doctor.ExamineAll:output_type -> dc.doctor.v1.Facts
+	4,  // 12: dc.doctor.v1.Doctor.Alerts:output_type -> dc.doctor.v1.AlertsReply
+	5,  // 13: dc.doctor.v1.Node.Examine:output_type -> dc.doctor.v1.Facts
+	1,  // 14: dc.doctor.v1.Node.OpenPort:output_type -> dc.doctor.v1.OpenPortReply
+	11, // [11:15] is the sub-list for method output_type
+	7,  // [7:11] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_doctor_proto_init() }
@@ -705,7 +842,7 @@ func file_doctor_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_doctor_proto_rawDesc), len(file_doctor_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

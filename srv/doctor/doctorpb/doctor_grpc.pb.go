@@ -173,7 +173,8 @@ var Doctor_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	Node_Examine_FullMethodName = "/dc.doctor.v1.Node/Examine"
+	Node_Examine_FullMethodName  = "/dc.doctor.v1.Node/Examine"
+	Node_OpenPort_FullMethodName = "/dc.doctor.v1.Node/OpenPort"
 )
 
 // NodeClient is the client API for Node service.
@@ -183,6 +184,8 @@ const (
 // Node is served by every node.
 type NodeClient interface {
 	Examine(ctx context.Context, in *ExamineRequest, opts ...grpc.CallOption) (*Facts, error)
+	// OpenPort has the node listen on one of the ports of tasks for a few seconds. Since 0.14.
+	OpenPort(ctx context.Context, in *OpenPortRequest, opts ...grpc.CallOption) (*OpenPortReply, error)
 }
 
 type nodeClient struct {
@@ -203,6 +206,16 @@ func (c *nodeClient) Examine(ctx context.Context, in *ExamineRequest, opts ...gr
 	return out, nil
 }
 
+func (c *nodeClient) OpenPort(ctx context.Context, in *OpenPortRequest, opts ...grpc.CallOption) (*OpenPortReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(OpenPortReply)
+	err := c.cc.Invoke(ctx, Node_OpenPort_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // NodeServer is the server API for Node service.
 // All implementations must embed UnimplementedNodeServer
 // for forward compatibility.
@@ -210,6 +223,8 @@ func (c *nodeClient) Examine(ctx context.Context, in *ExamineRequest, opts ...gr
 // Node is served by every node.
 type NodeServer interface {
 	Examine(context.Context, *ExamineRequest) (*Facts, error)
+	// OpenPort has the node listen on one of the ports of tasks for a few seconds. Since 0.14.
+	OpenPort(context.Context, *OpenPortRequest) (*OpenPortReply, error)
 	mustEmbedUnimplementedNodeServer()
 }
 
@@ -222,6 +237,9 @@ type UnimplementedNodeServer struct{}
 
 func (UnimplementedNodeServer) Examine(context.Context, *ExamineRequest) (*Facts, error) {
 	return nil, status.Error(codes.Unimplemented, "method Examine not implemented")
+}
+func (UnimplementedNodeServer) OpenPort(context.Context, *OpenPortRequest) (*OpenPortReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method OpenPort not implemented")
 }
 func (UnimplementedNodeServer) mustEmbedUnimplementedNodeServer() {}
 func (UnimplementedNodeServer) testEmbeddedByValue()              {}
@@ -262,6 +280,24 @@ func _Node_Examine_Handler(srv interface{}, ctx context.Context, dec func(interf
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Node_OpenPort_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(OpenPortRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NodeServer).OpenPort(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Node_OpenPort_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NodeServer).OpenPort(ctx, req.(*OpenPortRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Node_ServiceDesc is the grpc.ServiceDesc for Node service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -272,6 +308,10 @@ var Node_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Examine",
 			Handler:    _Node_Examine_Handler,
+		},
+		{
+			MethodName: "OpenPort",
+			Handler:    _Node_OpenPort_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

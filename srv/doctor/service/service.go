@@ -1,4 +1,4 @@
-// Package service has every node examine itself for `dcctl doctor`. It runs nothing in the background, and needs no
+// Package service has every node examine itself for `dcctl doctor`. It does nothing until it is asked, and needs no
 // quorum.
 package service
 
@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -16,6 +17,7 @@ import (
 	"missingos/srv/dcpb"
 	"missingos/srv/doctor"
 	"missingos/srv/doctor/doctorpb"
+	"missingos/srv/guard"
 	"missingos/srv/metrics"
 	"missingos/srv/rpc"
 	"missingos/srv/tree"
@@ -38,6 +40,19 @@ type Service struct {
 	OpenWeb bool
 	// Metrics has the alerts.
 	Metrics metrics.Reader
+
+	port trialPort
+}
+
+// Guard lets workers try the ports of other nodes.
+func (s *Service) Guard() guard.Table {
+	return guard.Table{doctorpb.Node_OpenPort_FullMethodName: {Class: guard.Node}}
+}
+
+// Close closes the port that OpenPort has opened.
+func (s *Service) Close(context.Context) error {
+	s.port.close()
+	return nil
 }
 
 // Register adds what other nodes call.
@@ -92,14 +107,19 @@ func (s *Service) Examine(ctx context.Context, req *doctorpb.ExamineRequest) (*d
 	if err := env.Authorize(rpc.Principal(req.Header), dc.VerbAdmin, "doctor"); err != nil {
 		return nil, err
 	}
-	measured := make(chan *doctorpb.Facts, 1)
-	go func() { measured <- doctor.Machine(env.Dir) }()
-	peers := choosePeers(env.Directory.Members(), env.Node)
+	var facts *doctorpb.Facts
+	var ports portResults
+	var measuring sync.WaitGroup
+	members := env.Directory.Members()
+	measuring.Go(func() { facts = doctor.Machine(env.Dir) })
+	measuring.Go(func() { ports = s.tryPorts(ctx, choosePeers(members, env.Node, maxPortPeers)) })
+	peers := choosePeers(members, env.Node, maxPeers)
 	_, missing := tree.Gather[dcpb.ClockReply](dc.WithPrincipal(ctx, dc.System(env.Node)), env.Fanout, tree.Call{
 		Method: dcpb.Clock_Wall_FullMethodName, Request: &dcpb.ClockRequest{}, Nodes: peers, Timeout: peerTimeout,
 	})
 
-	facts := <-measured
+	measuring.Wait()
+	facts.PortsTried, facts.PortsBlocked = ports.tried, ports.blocked
 	facts.Node, facts.Peers, facts.ClockAheadMs = env.Name, uint32(len(peers)), env.ClockOffset().Milliseconds()
 	facts.Disk.ReserveBytes, facts.MissingControllers = env.Disk().Reserve, nil
 	facts.Disk.Shortage = env.Disk().Shortage
@@ -123,10 +143,10 @@ func (s *Service) Examine(ctx context.Context, req *doctorpb.ExamineRequest) (*d
 
 // choosePeers returns the other members or, if they are too many, some at even distances from self. Every member is
 // then called by as many nodes as it calls. The result is never nil, which would mean all nodes.
-func choosePeers(members []tree.Member, self dc.NodeID) []tree.Member {
+func choosePeers(members []tree.Member, self dc.NodeID, most int) []tree.Member {
 	own := slices.IndexFunc(members, func(m tree.Member) bool { return m.ID == self })
 	others := len(members) - 1
-	peers := make([]tree.Member, min(others, maxPeers))
+	peers := make([]tree.Member, min(others, most))
 	for i := range peers {
 		peers[i] = members[(own+1+i*others/len(peers))%len(members)]
 	}

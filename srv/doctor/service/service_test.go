@@ -19,7 +19,7 @@ func TestEveryNodeCallsAndIsCalledByAsManyOthers(t *testing.T) {
 			callers[m.ID] = map[dc.NodeID]bool{}
 		}
 		for _, m := range members {
-			peers := choosePeers(members, m.ID)
+			peers := choosePeers(members, m.ID, maxPeers)
 			if peers == nil || len(peers) != want {
 				t.Fatalf("of %d nodes, %s calls %v, want %d", size, m.ID, peers, want)
 			}

@@ -10,6 +10,6 @@ func (b *set) doctorTree() tree.Tree {
 	return tree.Tree{Name: "doctor", Open: func(env *tree.Env) (tree.Parts, error) {
 		s := &service.Service{Env: env, Tasks: b.tasks, Metrics: b.metrics}
 		s.OpenWeb = b.settings.Web.Enabled() && !b.settings.Web.LoginRequired
-		return tree.Parts{Register: s.Register, RegisterAdmin: s.RegisterAdmin}, nil
+		return tree.Parts{Register: s.Register, RegisterAdmin: s.RegisterAdmin, Guard: s.Guard(), Close: s.Close}, nil
 	}}
 }
