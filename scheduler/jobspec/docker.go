@@ -16,6 +16,7 @@ import (
 type Docker struct {
 	Enabled              bool
 	Init                 bool
+	Attach               bool
 	Hostname, Domainname string
 	Groups               []string // names in the image, or gids
 	ReadOnly             bool
@@ -43,6 +44,7 @@ func (d *Docker) keys() []key {
 	return []key{
 		{"docker", boolean(&d.Enabled), "run the image as Docker does: as process 1, with its own HOME and /tmp"},
 		{"init", boolean(&d.Init), "with docker: process 1 is an init that passes signals on and reaps orphans"},
+		{"attach", boolean(&d.Attach), "with docker: written by dcctl compose run, which then starts the command"},
 		{"hostname", text(&d.Hostname, checkHostname), "with docker: the host name that a task sees"},
 		{"domainname", text(&d.Domainname, checkHostname), "with docker: the domain of that name"},
 		{"groups", texts(&d.Groups, checkGroup), "with docker: further groups of the task, by name or gid"},

@@ -6,10 +6,12 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/scheduler/driver/tools"
 )
 
 // ProgramPath is where a sandbox with Brief.OwnProgram has the shim's program.
-const ProgramPath = "/run/dc/dc-shim"
+const ProgramPath = tools.Program
 
 // openPrograms opens the programs of the host, by their paths in the sandbox, before a mount can hide them.
 func (b *builder) openPrograms(s *shim) map[string]*os.File {

@@ -14,6 +14,7 @@ import (
 	"missingos/scheduler/driver/internal/mounter"
 	"missingos/scheduler/driver/mapreduce"
 	"missingos/scheduler/driver/proxy"
+	"missingos/scheduler/driver/tools"
 	"missingos/srv/dc/chans"
 )
 
@@ -87,6 +88,8 @@ func Main() int {
 		return 0
 	case mounter.Argument:
 		return mounter.Main(func(fd int) mounter.Conn { return NewConn(fd) })
+	case tools.Argument:
+		return tools.Main()
 	case proxy.Argument:
 		return proxy.Main()
 	case mapreduce.Argument:
