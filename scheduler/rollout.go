@@ -17,6 +17,27 @@ func (j *Job) wanted(nth int, t *work.Task) uint32 {
 
 func (j *Job) updating() bool { return j.Update == work.Job_CANARY || j.Update == work.Job_ROLLING }
 
+// awaitsHealth tells whether an update waits for a running task without a deadline, as Docker does. The task may be
+// migrating its data, and a halted update would start the old version for further tasks, and stop an extra one.
+func (j *Job) awaitsHealth() bool { return j.latest().Docker.Enabled && !j.latest().Update.Rollback }
+
+// hasRecovered tells whether all tasks of a halted update have become healthy in the new version.
+func (r *round) hasRecovered(d *demand) bool {
+	j := d.job
+	d.wait.Health = true
+	for _, index := range d.indexes {
+		t := j.task(index)
+		if !r.stays(t) || t.Version != j.Effective || t.ReadyMs == 0 {
+			return false
+		}
+		if healthy := t.ReadyMs + j.latest().Update.Healthy.Milliseconds(); healthy > r.now {
+			d.wait.until(healthy)
+			return false
+		}
+	}
+	return len(d.indexes) > 0
+}
+
 // A survey is how a service's tasks are.
 type survey struct {
 	outdated, draining []*work.Task
@@ -51,6 +72,8 @@ func (r *round) roll(d *demand) bool {
 	}
 	d.draining, d.budget = s.draining, budget-spared+policy.Parallel
 	switch {
+	case j.Update == work.Job_HALTED && j.awaitsHealth() && r.hasRecovered(d):
+		r.decide(j, &work.Decision{What: work.Decision_FINISH})
 	case !j.updating():
 	case len(s.outdated) > 0 || s.unwell > 0:
 		d.notes = append(d.notes, fmt.Sprintf("the update waits for %d tasks to be healthy; %d are still to be replaced", s.unwell, len(s.outdated)))
@@ -101,6 +124,7 @@ func (r *round) probe(d *demand, s *survey, index uint32) bool {
 		return true
 	case t.GetReadyMs() != 0:
 		d.wait.until(healthy)
+	case j.awaitsHealth() && t.GetState() == work.Task_RUNNING:
 	case deadline <= r.now:
 		s.failure = fmt.Sprintf("task %d is not ready after %v", index, policy.Deadline)
 	default:

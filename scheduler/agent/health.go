@@ -17,8 +17,15 @@ import (
 // firstCheck is when a task is checked first; from then on the pause doubles up to the interval.
 const firstCheck = 50 * time.Millisecond
 
+// dockerStartInterval is health.start-interval with docker: true, unless the spec or the image has one.
+const dockerStartInterval = 5 * time.Second
+
 // checkReady reports when the task passes, and when it has failed often enough.
 func (t *task) checkReady(ctx context.Context, c *jobspec.Check) {
+	if c.StartInterval == 0 && t.process.Task().Spec.Docker.Enabled {
+		c = new(*c)
+		c.StartInterval = min(c.Interval, dockerStartInterval)
+	}
 	ready, spared, excused := false, time.Now().Add(c.Grace), 0
 	t.check(ctx, c, func(failures int, err error) {
 		if err == nil {
@@ -62,8 +69,16 @@ func (t *task) check(ctx context.Context, c *jobspec.Check, tell func(failures i
 	unfit := func() bool { o := t.orders(); return o.as == nil || o.as.Paused || ctx.Err() != nil }
 	failures := 0
 	backoff := retry.Backoff{First: firstCheck, Max: c.Interval}
+	startEnds := time.Now().Add(c.Grace)
+	starting := c.StartInterval > 0 && c.Grace > 0
+	if starting {
+		backoff.Max = c.StartInterval
+	}
 	for backoff.Wait(ctx) {
 		began := time.Now()
+		if starting && !began.Before(startEnds) {
+			backoff.First, backoff.Max = c.Interval, c.Interval
+		}
 		if unfit() || t.suspendedSince(began) {
 			continue
 		}
@@ -72,7 +87,7 @@ func (t *task) check(ctx context.Context, c *jobspec.Check, tell func(failures i
 			continue
 		}
 		if failures++; err == nil {
-			failures, backoff.First = 0, c.Interval
+			failures, backoff.First, backoff.Max = 0, c.Interval, c.Interval
 		}
 		tell(failures, err)
 	}

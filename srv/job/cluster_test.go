@@ -236,7 +236,7 @@ type process struct {
 	task          *driver.Task
 	name          string
 	started, done chan struct{}
-	sick          atomic.Bool // it fails checks
+	sick          atomic.Bool // it fails checks; the reverse with the variable STARTS_SICK
 	memory        atomic.Int64
 	progress      driver.Progress
 
@@ -297,7 +297,7 @@ func (p *process) endAfter(d time.Duration, exit shim.Exit) {
 }
 
 func (p *process) Exec(_ context.Context, _ *work.Exec, _ func(*work.ExecOutput) error) error {
-	if p.sick.Load() {
+	if p.sick.Load() != (p.task.Spec.Env["STARTS_SICK"] != "") {
 		return errors.New("sick")
 	}
 	return nil

@@ -117,3 +117,20 @@ func TestOldCrashesAreNoLoopWhenTheNodeIsDrained(t *testing.T) {
 		})
 	}
 }
+
+func TestTheStartIntervalHoldsUntilTheCheckPasses(t *testing.T) {
+	simulate(t, 1, func(c *cluster) {
+		c.submit("s type=service health.command=check health.interval=1h health.grace=1h health.start-interval=2s " +
+			"health.failures=1 env=STARTS_SICK=1")
+		well := &c.process("s/0").sick
+		if time.Sleep(2 * time.Minute); c.job("s").Ready != 0 {
+			c.t.Fatal("the task is ready too early")
+		}
+		well.Store(true)
+		c.within(5*time.Second, "the task is ready", func() bool { return c.job("s").Ready == 1 })
+		well.Store(false)
+		if time.Sleep(time.Minute); c.job("s").Ready != 1 {
+			c.t.Error("the task was checked again before its interval")
+		}
+	})
+}

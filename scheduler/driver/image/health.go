@@ -2,6 +2,7 @@ package image
 
 import (
 	"cmp"
+	"encoding/json"
 	"slices"
 	"time"
 
@@ -20,6 +21,7 @@ type config struct {
 		Healthcheck struct {
 			Test                           []string
 			Interval, Timeout, StartPeriod time.Duration
+			StartInterval                  time.Duration
 			Retries                        int
 		}
 	} `json:"config"`
@@ -32,6 +34,15 @@ const (
 	minCheckTime     = 100 * time.Millisecond
 )
 
+// HealthOf returns the Healthcheck in the text of an image's config, or nil.
+func HealthOf(text []byte) *jobspec.Check {
+	var c config
+	if json.Unmarshal(text, &c) != nil {
+		return nil
+	}
+	return c.health()
+}
+
 // health returns the image's Healthcheck, or nil if it has none, NONE, or a kind that Docker would ignore too.
 func (c *config) health() *jobspec.Check {
 	h := c.Config.Healthcheck
@@ -42,6 +53,9 @@ func (c *config) health() *jobspec.Check {
 		Command: h.Test[1:], Grace: max(h.StartPeriod, 0), Failures: cmp.Or(max(h.Retries, 0), defaultRetries),
 		Interval: max(cmp.Or(h.Interval, defaultCheckTime), minCheckTime),
 		Timeout:  max(cmp.Or(h.Timeout, defaultCheckTime), minCheckTime),
+	}
+	if h.StartInterval > 0 {
+		check.StartInterval = max(h.StartInterval, minCheckTime)
 	}
 	switch shell := c.Config.Shell; {
 	case h.Test[0] == "CMD":
