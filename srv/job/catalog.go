@@ -117,6 +117,8 @@ func (c *Catalog) digestLocked(j *scheduler.Job) uint64 {
 			for _, port := range task.Ports {
 				digest += maphash.Comparable(c.seed, [2]uint64{task.Fence, uint64(port)})
 			}
+		} else if c.t.reachableUnreadyLocked(j, task, now) {
+			digest += maphash.Comparable(c.seed, [3]uint64{task.Fence, uint64(task.Index), uint64(len(task.Ports))})
 		}
 	}
 	return digest
@@ -130,23 +132,34 @@ func (c *Catalog) describeLocked(j *scheduler.Job) *dcpb.SvcService {
 	}
 	for _, task := range j.Tasks {
 		if !c.t.healthyLocked(j, task, now) {
+			if c.t.reachableUnreadyLocked(j, task, now) {
+				s.Unready = append(s.Unready, c.endpointsLocked(j, task)...)
+			}
 			continue
 		}
-		n, v := c.t.broker.Cell.Node(task.Node), j.Versions[task.Version]
-		ports, first := v.TaskPorts(task.Ports), len(s.Endpoints)
-		for i, p := range ports[:min(len(ports), len(task.Ports))] {
-			if v.UsesImagePorts() && !slices.Contains(s.Ports, p.Name) {
-				s.Ports = append(s.Ports, p.Name)
+		v, first := j.Versions[task.Version], len(s.Endpoints)
+		for _, e := range c.endpointsLocked(j, task) {
+			if v.UsesImagePorts() && !slices.Contains(s.Ports, e.PortName) {
+				s.Ports = append(s.Ports, e.PortName)
 			}
-			s.Endpoints = append(s.Endpoints, &work.Endpoint{
-				Address: net.JoinHostPort(n.Host, strconv.Itoa(int(task.Ports[i]))), Task: task.Index, Node: n.Name,
-				PortName: p.Name, ServicePort: uint32(p.Number), Private: v.Private, Keep: v.KeepDisconnected,
-				Published: publishedAt(n, v, task, p.Name),
-			})
+			s.Endpoints = append(s.Endpoints, e)
 		}
 		addRoutes(s, v, first)
 	}
 	return s
+}
+
+func (c *Catalog) endpointsLocked(j *scheduler.Job, task *work.Task) (endpoints []*work.Endpoint) {
+	n, v := c.t.broker.Cell.Node(task.Node), j.Versions[task.Version]
+	ports := v.TaskPorts(task.Ports)
+	for i, p := range ports[:min(len(ports), len(task.Ports))] {
+		endpoints = append(endpoints, &work.Endpoint{
+			Address: net.JoinHostPort(n.Host, strconv.Itoa(int(task.Ports[i]))), Task: task.Index, Node: n.Name,
+			PortName: p.Name, ServicePort: uint32(p.Number), Private: v.Private, Keep: v.KeepDisconnected,
+			Published: publishedAt(n, v, task, p.Name),
+		})
+	}
+	return endpoints
 }
 
 // publishedAt is the address at which a task publishes the named port in TCP for other machines, or "".
@@ -162,14 +175,25 @@ func publishedAt(n *scheduler.Node, v *scheduler.Version, task *work.Task, name 
 // ready tells whether a task has passed its health check and is meant to go on. A frozen job keeps its
 // endpoints, or its tasks would not find each other right after the thaw.
 func ready(j *scheduler.Job, task *work.Task) bool {
-	return task.Staying() && task.ReadyMs != 0 && j.Phase == work.Job_RUNNING && (!j.Paused || j.Freeze != nil)
+	return goesOn(j, task) && task.ReadyMs != 0
+}
+
+func goesOn(j *scheduler.Job, task *work.Task) bool {
+	return task.Staying() && j.Phase == work.Job_RUNNING && (!j.Paused || j.Freeze != nil)
 }
 
 // healthyLocked tells whether a task is ready, on a node that has been heard from lately or whose daemon restarts.
 func (t *term) healthyLocked(j *scheduler.Job, task *work.Task, now time.Time) bool {
-	if !ready(j, task) {
-		return false
-	}
+	return ready(j, task) && t.heardLocked(task, now)
+}
+
+// reachableUnreadyLocked tells whether peers may connect to a task whatever its health.
+func (t *term) reachableUnreadyLocked(j *scheduler.Job, task *work.Task, now time.Time) bool {
+	return goesOn(j, task) && task.State == work.Task_RUNNING && j.Versions[task.Version].ReachableUnready &&
+		t.heardLocked(task, now)
+}
+
+func (t *term) heardLocked(task *work.Task, now time.Time) bool {
 	l, n := t.leases[task.Node], t.broker.Cell.Node(task.Node)
 	return l != nil && (now.Sub(l.heard) < silence || n.Restarting) && task.Fence > n.LostThrough
 }

@@ -119,6 +119,7 @@ func (l *leader) refresh(ctx context.Context, always bool) error {
 	defer l.mu.Unlock()
 	for _, s := range changes {
 		s.Endpoints = s.Endpoints[:min(len(s.Endpoints), MaxEndpoints)]
+		s.Unready = s.Unready[:min(len(s.Unready), MaxEndpoints)]
 		if l.ofJobs[s.Name] = s; s.Gone {
 			delete(l.ofJobs, s.Name)
 		}

@@ -131,7 +131,7 @@ func send(stream grpc.ServerStreamingServer[dcpb.SvcWatchReply], services []*dcp
 	for len(services) > 0 || complete {
 		n := 0
 		for size := 0; n < len(services) && size < dc.MaxScanPage; n++ {
-			size += 1 + len(services[n].Endpoints)
+			size += 1 + len(services[n].Endpoints) + len(services[n].Unready)
 		}
 		reply := &dcpb.SvcWatchReply{Services: services[:n], Complete: complete && n == len(services)}
 		if err := stream.Send(reply); err != nil || reply.Complete {
