@@ -174,6 +174,7 @@ func (n *Networks) setup(t *driver.Task) proxy.Setup {
 	}
 	if s.HasLivePeers() {
 		peers := cmp.Or(t.Peers, s.Peers())
+		setup.OneOffs = s.Docker.Enabled
 		setup.Connect, setup.Accept, setup.Aliases = peers.Connect, peers.Accept, peers.Hosts
 	}
 	for at := range s.Ports {

@@ -80,6 +80,8 @@ type Setup struct {
 	Aliases      map[string]string `json:",omitempty"` // see Peers
 	PublishedUDP []int             `json:",omitempty"` // like Published
 
+	OneOffs bool `json:",omitempty"` // jobs whose names have a [OneOffPrefix] are accepted like their services
+
 	HasGateway bool `json:",omitempty"`
 	// Holds says that two more descriptors follow: a packet socket for the task's SYNs, and a raw IP socket. If the
 	// kernel cannot do that, CannotHold says why.
