@@ -32,3 +32,23 @@ func TestStartTimeoutFollowsTheFileAndTheImage(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyAServiceWithoutDataIsRolledBackUnasked(t *testing.T) {
+	for keys, want := range map[string]bool{
+		"":                                  true,
+		"volumes: [./a:/a:ro]":              true,
+		"healthcheck: {test: ok}":           true,
+		"volumes: [./a:/a]":                 false,
+		"x-dc: {volumes: {/a: {local: a}}}": false,
+		"volumes: [./a:/a], x-dc: {update: {rollback: true}}":                    true,
+		"volumes: [./a:/a], deploy: {update_config: {failure_action: rollback}}": true,
+	} {
+		s := mustTranslate(t, t.TempDir(), "services: {a: {image: a, "+keys+"}}").Services[0]
+		s.UseImageCheck(slowImage)
+		spec := specOf(t, s)
+		grace := spec.HealthWith(slowImage).Grace
+		if spec.Update.Rollback != want || spec.Update.Deadline != 66*time.Minute || grace != time.Hour {
+			t.Errorf("%s: got %+v, and a start period of %v", keys, spec.Update, grace)
+		}
+	}
+}

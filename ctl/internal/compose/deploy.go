@@ -69,9 +69,9 @@ func (s *Service) setUpdate(r report, c types.UpdateConfig) {
 		u.Surge = max(1, u.Parallel)
 	}
 	switch c.FailureAction {
-	case "", "rollback":
-		u.Rollback = true
-	case "pause":
+	case "":
+	case "rollback", "pause":
+		u.Rollback = new(c.FailureAction == "rollback")
 	default:
 		r.refuse("deploy.update_config.failure_action", "%s: use rollback or pause", c.FailureAction)
 	}
@@ -109,7 +109,8 @@ func (s *Service) setRestart(r report, short string, long *types.RestartPolicy) 
 			r.warn(key, "has no effect: with mode global, a task runs again whenever it ends")
 		}
 	}
-	if p.Restart.On != "failure" {
+	if p.Restart.On != "failure" && p.Retries > 0 {
+		r.warn(key, "the number of attempts has no effect: it holds only with on-failure")
 		p.Retries = 0
 	}
 }

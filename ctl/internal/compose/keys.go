@@ -8,7 +8,8 @@ import (
 )
 
 // A keySet sorts the keys of one kind of object. A key is a path with dots, in which * stands for any name. Items of
-// lists have no part in it. An entry covers all below it, and a key that no entry covers is refused.
+// lists have no part in it. An entry covers all below it, so a translated one must have no keys of the schema there.
+// A key that no entry covers is refused.
 type keySet struct {
 	translated []string
 	ignored    map[string]string // what holds instead
@@ -25,48 +26,54 @@ const (
 	noAddress    = "services have no fixed addresses; use their names"
 	noOwner      = "every user of the image can read the file"
 	noNamespace  = "tasks share no namespaces; put both programs into one image"
+	noPortName   = "ports are known by their numbers"
 	noHook       = "put the command into the entrypoint, or into a service of its own"
 )
+
+const misplacedExtension = "has no effect here: it belongs directly in a service or a volume"
 
 var serviceKeys = keySet{
 	translated: strings.Fields(`
 		image build platform pull_policy profiles entrypoint command environment user working_dir
-		stop_signal stop_grace_period restart scale depends_on healthcheck shm_size tmpfs
+		stop_signal stop_grace_period restart scale shm_size tmpfs x-dc
+		depends_on.*.condition depends_on.*.required depends_on.*.restart
+		healthcheck.test healthcheck.interval healthcheck.timeout healthcheck.retries healthcheck.disable
+		healthcheck.start_period healthcheck.start_interval
+		init domainname group_add read_only cap_add cap_drop sysctls extra_hosts ulimits.*.soft ulimits.*.hard
+		volumes.tmpfs.size volumes.tmpfs.mode volumes.volume.nocopy
 		container_name hostname links expose network_mode networks.*.aliases
-		ports.target ports.published ports.protocol ports.host_ip ports.mode ports.name ports.app_protocol
+		ports.target ports.published ports.protocol ports.host_ip ports.mode
 		volumes.type volumes.source volumes.target volumes.read_only volumes.consistency volumes.volume.subpath
 		volumes.bind.create_host_path volumes.bind.selinux secrets.source secrets.target configs.source configs.target
-		cpus mem_limit mem_reservation pids_limit security_opt attach
-		deploy.mode deploy.replicas deploy.restart_policy deploy.placement
+		cpus mem_limit mem_reservation pids_limit security_opt
+		deploy.mode deploy.replicas deploy.restart_policy.condition deploy.restart_policy.delay
+		deploy.restart_policy.max_attempts deploy.restart_policy.window deploy.placement.constraints
+		deploy.placement.preferences.spread deploy.placement.max_replicas_per_node
 		deploy.update_config.parallelism deploy.update_config.delay deploy.update_config.monitor
 		deploy.update_config.order deploy.update_config.failure_action
 		deploy.resources.limits.cpus deploy.resources.limits.memory deploy.resources.limits.pids
 		deploy.resources.reservations.cpus deploy.resources.reservations.memory`),
 	ignored: map[string]string{
 		"labels": noLabels, "annotations": noLabels, "deploy.labels": noLabels, "volumes.volume.labels": noLabels,
+		"label_file": noLabels, "ports.name": noPortName, "ports.app_protocol": noPortName,
 		"tty": noTerminal, "stdin_open": noTerminal, "memswap_limit": noSwap, "mem_swappiness": noSwap,
 		"secrets.uid": noOwner, "secrets.gid": noOwner, "secrets.mode": noOwner,
 		"configs.uid": noOwner, "configs.gid": noOwner, "configs.mode": noOwner,
 		"logging":                "output goes to `dcctl compose logs` and /dc/log",
-		"init":                   "every task has an init process",
+		"attach":                 "choose the services with `dcctl compose logs -f SERVICE`",
 		"develop":                "run `dcctl compose up` again after a change",
-		"ulimits":                "tasks have the limits of their node's daemon",
 		"cpu_shares":             "the weight is deploy.resources.reservations.cpus",
 		"oom_score_adj":          "tasks without a memory limit are killed first",
-		"cap_drop":               "capabilities hold only for the image's own files and processes",
-		"read_only":              "the task can change its image's files, until it ends",
-		"volumes.tmpfs":          "a tmpfs is open to all users of the image, and counts as the task's memory",
-		"volumes.volume.nocopy":  "an empty volume gets the image's files",
 		"deploy.endpoint_mode":   "connections go to the ready tasks in turn",
 		"deploy.rollback_config": "a rollback follows update_config",
 	},
 	advice: map[string]string{
-		"privileged": noPrivileges, "cap_add": noPrivileges, "sysctls": noPrivileges, "userns_mode": noPrivileges,
+		"privileged": noPrivileges, "userns_mode": noPrivileges,
 		"use_api_socket": noPrivileges, "cgroup": noPrivileges, "cgroup_parent": noPrivileges,
 		"devices": noDevices, "device_cgroup_rules": noDevices, "gpus": noDevices,
 		"deploy.resources.reservations.devices": noDevices,
 		"dns":                                   noResolver, "dns_search": noResolver, "dns_opt": noResolver,
-		"extra_hosts": noResolver, "networks.*.ipv4_address": noAddress, "networks.*.ipv6_address": noAddress,
+		"networks.*.ipv4_address": noAddress, "networks.*.ipv6_address": noAddress,
 		"pid": noNamespace, "ipc": noNamespace, "uts": noNamespace,
 		"pre_start": noHook, "post_start": noHook, "pre_stop": noHook,
 		"volumes_from": "name the volumes in both services",
@@ -75,7 +82,7 @@ var serviceKeys = keySet{
 }
 
 var volumeKeys = keySet{
-	translated: []string{"name", "external", "driver"},
+	translated: []string{"name", "external", "driver", extensionKey},
 	ignored:    map[string]string{"labels": noLabels},
 	advice:     map[string]string{"driver_opts": "volumes are in /dc/data; mount a directory of that instead"},
 }
@@ -117,7 +124,11 @@ func (k keySet) walk(r report, prefix string, n *yaml.Node) {
 			key = prefix + "*"
 		}
 		switch {
-		case strings.HasPrefix(pair[0].Value, "x-") && key != prefix+"*", slices.Contains(k.translated, key):
+		case slices.Contains(k.translated, key):
+		case strings.HasPrefix(pair[0].Value, "x-") && key != prefix+"*":
+			if pair[0].Value == extensionKey {
+				r.warn(key, misplacedExtension)
+			}
 		case k.hasKeysBelow(key):
 			k.walk(r, key+".", pair[1])
 		case k.ignored[key] != "":

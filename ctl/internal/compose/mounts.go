@@ -43,27 +43,27 @@ func (t *translation) setMounts(r report, s *Service, c *types.ServiceConfig) {
 	s.spec.Volumes = map[string]volume{}
 	for _, item := range c.Tmpfs {
 		target, options, _ := strings.Cut(item, ":")
-		if s.spec.Tmpfs = append(s.spec.Tmpfs, target); options != "" {
-			r.warn("tmpfs", "options have no effect: %s", serviceKeys.ignored["volumes.tmpfs"])
-		}
+		s.addTmpfs(target, options)
 	}
 	for _, v := range c.Volumes {
-		switch {
+		switch mounted := (volume{ReadOnly: v.ReadOnly, NoCopy: orZero(v.Volume).NoCopy}); {
 		case v.Type == types.VolumeTypeTmpfs:
-			s.spec.Tmpfs = append(s.spec.Tmpfs, v.Target)
+			s.addTmpfs(v.Target, tmpfsOptions(v))
 		case v.Type == types.VolumeTypeBind:
 			t.bind(r, s, v.Source, v.Target, v.ReadOnly)
 		case v.Type != types.VolumeTypeVolume:
 			r.refuse("volumes", "%s: the type %s is not supported; use volume, bind or tmpfs", v.Target, v.Type)
-		case v.Source == "" && s.surges():
-			r.warn("volumes", "%s is lost whenever a task ends, because the service has start-first; name it", v.Target)
 		case v.Source == "":
-			s.addAnonymous(v.Target)
+			s.addAnonymous(r, v.Target, mounted)
+			if orZero(v.Volume).Subpath != "" {
+				r.warn("volumes.volume.subpath", "has no effect: the volume at %s has no name", v.Target)
+			}
 		case !filepath.IsLocal(cmp.Or(orZero(v.Volume).Subpath, ".")):
 			r.refuse("volumes", "%s: the subpath leads out of the volume", v.Target)
 		default:
-			source := path.Join(volumeDir(t.cluster.UID, t.project.Volumes[v.Source].Name), orZero(v.Volume).Subpath)
-			s.spec.Volumes[v.Target] = volume{Source: source, ReadOnly: v.ReadOnly}
+			dir := volumeDir(t.cluster.UID, t.project.Volumes[v.Source].Name)
+			mounted.Source = path.Join(dir, orZero(v.Volume).Subpath)
+			s.spec.Volumes[v.Target] = mounted
 		}
 	}
 	for _, use := range c.Configs {
@@ -78,7 +78,7 @@ func (t *translation) setMounts(r report, s *Service, c *types.ServiceConfig) {
 func (t *translation) bind(r report, s *Service, source, target string, readOnly bool) {
 	source = filepath.Clean(source)
 	if inData, ok := t.cluster.InData(source); ok {
-		s.spec.Volumes[target] = volume{Source: inData, ReadOnly: readOnly}
+		s.spec.Volumes[target] = volume{Source: inData, ReadOnly: readOnly, NoCopy: !readOnly}
 		return
 	}
 	u := upload{source: source, writable: !readOnly}
@@ -104,37 +104,7 @@ func (t *translation) bind(r report, s *Service, source, target string, readOnly
 
 func (s *Service) addUpload(target string, u upload) {
 	s.uploads = append(s.uploads, u)
-	s.spec.Volumes[target] = volume{Source: path.Join(s.dir, u.path), ReadOnly: !u.writable}
-}
-
-// addAnonymous gives each task a volume of its own. A task that replaces another while that runs cannot have one.
-func (s *Service) addAnonymous(target string) {
-	name := url.QueryEscape(strings.TrimPrefix(target, "/")) + "-$DC_INDEX"
-	s.spec.Volumes[target] = volume{Source: path.Join(s.dir, anonymousDir, s.Name, name), Exclusive: true}
-}
-
-// UseImage sets the image's pinned reference, and adds a volume for each path that the image declares as one and the
-// service does not mount. It warns of those that cannot have one.
-func (s *Service) UseImage(reference string, volumes map[string]struct{}) (warnings []string) {
-	s.spec.Image = reference
-	for _, declared := range slices.Sorted(maps.Keys(volumes)) {
-		target, why := path.Clean("/"+declared), "the service has start-first"
-		// What is in /run and /tmp is not meant to last.
-		taken := slices.AppendSeq(slices.Concat(s.spec.Tmpfs, []string{"/run", "/tmp"}), maps.Keys(s.spec.Volumes))
-		inside := slices.IndexFunc(taken, func(other string) bool { return jobspec.Within(other, target) })
-		switch {
-		case slices.ContainsFunc(taken, func(other string) bool { return jobspec.Within(target, other) }):
-			continue
-		case inside >= 0:
-			why = taken[inside] + " is mounted in it"
-		case !s.surges():
-			s.addAnonymous(target)
-			continue
-		}
-		warnings = append(warnings, fmt.Sprintf("services.%s: the image's volume %s is lost whenever a task ends, "+
-			"because %s; to keep it, mount a named volume at that path alone", s.Name, target, why))
-	}
-	return warnings
+	s.spec.Volumes[target] = volume{Source: path.Join(s.dir, u.path), ReadOnly: !u.writable, NoCopy: u.writable}
 }
 
 func (t *translation) addConfig(r report, s *Service, use types.ServiceConfigObjConfig) {
@@ -187,9 +157,10 @@ func (v *Volume) setExtension(r report, extensions types.Extensions) {
 	var keys struct {
 		Exclusive *bool
 		Disk      *string
+		Unknown   types.Extensions `mapstructure:",remain"`
 	}
 	said, err := extensions.Get(extensionKey, &keys)
-	if err != nil || said && keys.Exclusive == nil && keys.Disk == nil {
+	if err != nil || len(keys.Unknown) > 0 || said && keys.Exclusive == nil && keys.Disk == nil {
 		r.refuse(extensionKey, "want {exclusive: false} or {disk: SIZE}, with a size such as 10G")
 		return
 	}

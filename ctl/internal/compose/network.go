@@ -22,6 +22,9 @@ func (t *translation) checkNetworks() {
 		if !slices.Contains([]string{"", "bridge", "overlay"}, c.Driver) {
 			r.refuse("driver", "%s: use bridge or overlay, or network_mode: host", c.Driver)
 		}
+		if c.EnableIPv4 != nil && !*c.EnableIPv4 {
+			r.warn("enable_ipv4", "has no effect: services reach each other over IPv4")
+		}
 		if c.External {
 			r.warn("external", "has no effect: only the services of this project are on the network")
 		}
@@ -43,8 +46,12 @@ func (t *translation) setNetwork(r report, s *Service, c *types.ServiceConfig) {
 	}
 	s.setIngressPorts(r, c)
 	if p.Network == "host" {
+		if len(c.Ports) > 0 {
+			r.warn("ports", "has no effect: with network_mode: host, a program listens on its node's ports")
+		}
 		return
 	}
+	p.Reachable = "started"
 	for _, port := range c.Ports {
 		s.publish(r, port)
 	}
@@ -64,8 +71,28 @@ func (t *translation) setNetwork(r report, s *Service, c *types.ServiceConfig) {
 			p.Connect, p.Accept = append(p.Connect, fmt.Sprintf("%d/%s", t.cluster.UID, job)), append(p.Accept, job)
 		}
 	}
+	if !t.cluster.Before014 {
+		t.addDefaultHostNames(p, c)
+	}
 	if len(c.Networks) > 0 {
 		p.Expose = "all"
+	}
+}
+
+// addDefaultHostNames lets a service resolve the names that its peers see as their own, and may announce. A name that
+// the file gives to a service comes first.
+func (t *translation) addDefaultHostNames(p *spec, c *types.ServiceConfig) {
+	for _, name := range t.project.ServiceNames() {
+		peer, job := t.project.Services[name], JobName(t.Name, name)
+		if len(hostNames(c, &peer)) == 0 {
+			continue
+		}
+		host := strings.ToLower(cmp.Or(peer.Hostname, job))
+		for _, host := range []string{host, strings.TrimSuffix(host+"."+strings.ToLower(peer.DomainName), ".")} {
+			if host != "localhost" && p.Hosts[host] == "" && len(p.Hosts) < jobspec.MaxItems {
+				p.Hosts[host] = job
+			}
+		}
 	}
 }
 

@@ -43,15 +43,10 @@ func (s *Service) setProcess(r report, project string, c *types.ServiceConfig) {
 	}
 	s.setCommand(r, c)
 	if c.StopGracePeriod != nil {
+		p.Grace = min(time.Duration(*c.StopGracePeriod), jobspec.MaxGrace).String()
 		if time.Duration(*c.StopGracePeriod) > jobspec.MaxGrace {
-			r.refuse("stop_grace_period", "is longer than %v (MaxGrace); shorten it", jobspec.MaxGrace)
-		} else {
-			p.Grace = c.StopGracePeriod.String()
-		}
-	}
-	for _, option := range c.SecurityOpt { // this one always holds
-		if !strings.HasPrefix(option, "no-new-privileges") || strings.HasSuffix(option, "false") {
-			r.refuse("security_opt", "%s: %s", option, noPrivileges)
+			r.warn("stop_grace_period", "a task is killed %v after its stop signal (MaxGrace), because drains wait "+
+				"for it; the rest of the period has no effect", jobspec.MaxGrace)
 		}
 	}
 	if system, architecture, both := strings.Cut(c.Platform, "/"); both && system == "linux" {
@@ -82,7 +77,7 @@ func (s *Service) setCommand(r report, c *types.ServiceConfig) {
 	}
 }
 
-func (s *Service) setHealth(c *types.HealthCheckConfig) {
+func (s *Service) setHealth(r report, c *types.HealthCheckConfig) {
 	h, interval, timeout := &s.spec.Health, healthInterval, healthTimeout
 	switch {
 	case c == nil:
@@ -100,6 +95,10 @@ func (s *Service) setHealth(c *types.HealthCheckConfig) {
 	h.Interval = durationText(cmp.Or(orZero(c.Interval), types.Duration(interval)))
 	h.Timeout = durationText(cmp.Or(orZero(c.Timeout), types.Duration(timeout)))
 	h.Grace, h.Failures = durationText(orZero(c.StartPeriod)), min(orZero(c.Retries), jobspec.MaxRetries)
+	h.StartInterval = durationText(orZero(c.StartInterval))
+	if orZero(c.Retries) > jobspec.MaxRetries {
+		r.warn("healthcheck.retries", "a task is unhealthy after %d failures (MaxRetries)", jobspec.MaxRetries)
+	}
 }
 
 func orZero[T any](p *T) (value T) {

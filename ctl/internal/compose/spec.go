@@ -49,6 +49,8 @@ type spec struct {
 	Health      health            `yaml:"health,omitempty"`
 	Update      update            `yaml:"update"`
 	Restart     restart           `yaml:"restart,omitempty"`
+
+	container `yaml:",inline"`
 }
 
 type volume struct {
@@ -56,6 +58,7 @@ type volume struct {
 	ReadOnly  bool   `yaml:"read-only,omitempty"`
 	Exclusive bool   `yaml:"exclusive,omitempty"`
 	Disk      string `yaml:"disk,omitempty"`
+	NoCopy    bool   `yaml:"no-copy,omitempty"`
 }
 
 type health struct {
@@ -65,13 +68,16 @@ type health struct {
 	Grace    string   `yaml:"grace,omitempty"`
 	Failures uint64   `yaml:"failures,omitempty"`
 	Disable  bool     `yaml:"disable,omitempty"`
+
+	StartInterval string `yaml:"start-interval,omitempty"`
 }
 
 type update struct {
 	Parallel int    `yaml:"parallel,omitempty"`
 	Surge    int    `yaml:"surge,omitempty"`
 	Healthy  string `yaml:"healthy"`
-	Rollback bool   `yaml:"rollback"`
+	Deadline string `yaml:"deadline,omitempty"`
+	Rollback *bool  `yaml:"rollback,omitempty"` // nil if the file does not say
 }
 
 type restart struct {
@@ -85,8 +91,10 @@ var position = regexp.MustCompile(`^.*?line \d+, column \d+: `)
 
 // Spec returns the service's spec in canonical form.
 func (s *Service) Spec() ([]byte, error) {
+	complete := s.spec
+	complete.Update = s.updatePolicy()
 	var root yaml.Node
-	if err := root.Encode(s.spec); err != nil {
+	if err := root.Encode(complete); err != nil {
 		return nil, err
 	}
 	merge(&root, &s.extension)
@@ -112,6 +120,13 @@ func merge(into, from *yaml.Node) {
 		default:
 			*old = *pair[1]
 		}
+	}
+}
+
+func removeEntry(n *yaml.Node, key string) {
+	if value := entry(n, key); value != nil {
+		i := slices.Index(n.Content, value)
+		n.Content = slices.Delete(n.Content, i-1, i+1)
 	}
 }
 

@@ -2,6 +2,7 @@ package compose
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"fmt"
 	"maps"
 	"slices"
@@ -130,6 +131,12 @@ func Translate(project *types.Project, cluster Cluster) (*App, error) {
 	if len(project.Jobs) > 0 {
 		t.report("jobs", "").refuse("", "is not supported; write a spec of type batch or cron")
 	}
+	if len(project.Models) > 0 {
+		t.report("models", "").warn("", "has no effect: run the model's server as a service")
+	}
+	if _, said := project.Extensions[extensionKey]; said {
+		t.report(extensionKey, "").warn("", misplacedExtension)
+	}
 	if len(project.Services) == 0 {
 		t.report("services", "").refuse("", "there are none, or none in the profiles that are selected")
 	}
@@ -156,8 +163,16 @@ func Translate(project *types.Project, cluster Cluster) (*App, error) {
 	return &t.App, nil
 }
 
-// JobName returns the name of a service's job.
-func JobName(project, service string) string { return strings.ToLower(project + "-" + service) }
+// JobName returns the name of a service's job. One that a job cannot have is shortened, and ends in a digest.
+func JobName(project, service string) string {
+	name := strings.ToLower(project + "-" + service)
+	if len(name) <= jobspec.MaxNameLength && name == strings.TrimRight(name, "._-") {
+		return name
+	}
+	const keptBytes = 47 // leaves space for an index in a host name
+	digest := sha256.Sum256([]byte(name))
+	return fmt.Sprintf("%s-%x", strings.TrimRight(name[:min(len(name), keptBytes)], "._-"), digest[:4])
+}
 
 // Service returns nil if the app has none of that name.
 func (a *App) Service(name string) *Service {
@@ -194,10 +209,14 @@ func (t *translation) addService(name string) *Service {
 	checkKeys(r, serviceKeys, c)
 	s.setExtension(r, c.Extensions)
 	s.setProcess(r, t.Name, &c)
-	s.setHealth(c.HealthCheck)
+	s.setContainer(r, &c)
+	s.setHealth(r, c.HealthCheck)
 	s.setDeployment(r, &c)
 	t.setNetwork(r, s, &c)
 	t.setMounts(r, s, &c)
+	if t.cluster.Before014 {
+		s.limitTo013(r, &c)
+	}
 	return s
 }
 

@@ -24,13 +24,19 @@ func write(t testing.TB, path, content string) {
 // translate reads text as the compose.yaml of the project shop in dir.
 func translate(t testing.TB, dir, text string) (*App, error) {
 	t.Helper()
+	return translateFor(t, dir, text, Cluster{})
+}
+
+func translateFor(t testing.TB, dir, text string, cluster Cluster) (*App, error) {
+	t.Helper()
 	write(t, dir+"/compose.yaml", text)
 	project, _, err := Load(t.Context(), Source{Files: []string{dir + "/compose.yaml"}, Name: "shop"})
 	if err != nil {
 		return nil, err
 	}
-	inData := func(path string) (string, bool) { return path, strings.HasPrefix(path, jobspec.DataPath) }
-	return Translate(project, Cluster{UID: os.Geteuid(), InData: inData})
+	cluster.UID = os.Geteuid()
+	cluster.InData = func(path string) (string, bool) { return path, strings.HasPrefix(path, jobspec.DataPath) }
+	return Translate(project, cluster)
 }
 
 func mustTranslate(t *testing.T, dir, text string) *App {
@@ -111,9 +117,9 @@ services:
     image: b
     volumes: ["/var/run/docker.sock:/s", "/:/host", "vol:/v"]
     networks: {default: {ipv4_address: 10.0.0.2}}
-    security_opt: ["seccomp:unconfined"]
+    security_opt: ["seccomp:own.json"]
     deploy: {resources: {reservations: {devices: [{capabilities: [gpu]}]}}}
-  c: {image: c, network_mode: "service:b", volumes: ["./a:/a", "./b:/a/b"]}
+  c: {image: c, network_mode: "service:b", sysctls: {vm.swappiness: 1}}
   C: {image: c, x-dc: {prioritty: 1}}
 volumes:
   vol: {driver: nfs}
@@ -122,7 +128,7 @@ volumes:
 		"services.a.build: the cluster builds no images", "services.a.privileged:", "services.a.cap_add:",
 		"services.a.devices:", "services.a.cpuset: is not supported", "services.b.volumes: /var/run/docker.sock",
 		"services.b.volumes: / belongs", "services.b.networks.*.ipv4_address:", "services.b.security_opt: seccomp",
-		"services.b.deploy.resources.reservations.devices:", "services.c.network_mode:", "/a and /a/b overlap",
+		"services.b.deploy.resources.reservations.devices:", "services.c.network_mode:", "services.c.sysctls:",
 		"the same name as that of C", `did you mean "priority"`, "volumes.vol.driver: nfs",
 	} {
 		if _, ok := errors.AsType[Refusals](err); !ok || !strings.Contains(err.Error(), want) {
@@ -132,13 +138,13 @@ volumes:
 }
 
 func TestHarmlessKeysGiveWarnings(t *testing.T) {
-	app := mustTranslate(t, t.TempDir(), "services: {a: {image: a, build: ., labels: [x=y], init: true, x-other: 1}}")
+	app := mustTranslate(t, t.TempDir(), "services: {a: {image: a, build: ., labels: [x=y], tty: true, x-other: 1}}")
 	var keys []string
 	for _, line := range app.Warnings {
 		key, _, _ := strings.Cut(line, ":")
 		keys = append(keys, key)
 	}
-	if diff := cmp.Diff(keys, []string{"services.a.init", "services.a.labels", "services.a.build"}); diff != "" {
+	if diff := cmp.Diff(keys, []string{"services.a.labels", "services.a.tty", "services.a.build"}); diff != "" {
 		t.Error(diff)
 	}
 }
@@ -160,8 +166,9 @@ networks: {front: {}, back: {internal: true}}
 		got = append(got, line+"; "+strings.Join(spec.Accept, " ")+map[bool]string{true: "; egress"}[spec.Egress])
 	}
 	want := []string{
-		"db: db pg primary web; shop-web", "web: db pg primary proxy sql web; shop-db shop-proxy; egress",
-		"proxy: proxy web; shop-web; egress",
+		"db: db pg primary shop-db shop-web web; shop-web",
+		"web: db pg primary proxy shop-db shop-proxy shop-web sql web; shop-db shop-proxy; egress",
+		"proxy: proxy shop-proxy shop-web web; shop-web; egress",
 	}
 	if diff := cmp.Diff(got, want); diff != "" {
 		t.Error(diff)
@@ -189,14 +196,6 @@ volumes: {one: {}, both: {}, many: {}, said: {x-dc: {exclusive: false}}}
 	}
 	if diff := cmp.Diff(got, strings.Fields("db:/anonymous db:/data db:/declared db:/one web:/anonymous")); diff != "" {
 		t.Error(diff)
-	}
-}
-
-func TestAMountInsideADeclaredVolumeGivesAWarning(t *testing.T) {
-	app := mustTranslate(t, t.TempDir(), `services: {a: {image: a, volumes: ["./conf:/data/conf"]}}`)
-	warnings := app.Services[0].UseImage("a", map[string]struct{}{"/data": {}})
-	if len(warnings) != 1 || !strings.Contains(warnings[0], "/data/conf is mounted in it") {
-		t.Errorf("got %q", warnings)
 	}
 }
 
