@@ -1,6 +1,7 @@
 package ctl
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
@@ -9,7 +10,10 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/compose-spec/compose-go/v2/types"
+
 	"missingos/ctl/internal/compose"
+	"missingos/scheduler/driver/tools"
 	"missingos/scheduler/jobspec"
 )
 
@@ -18,21 +22,31 @@ type composeOptions struct {
 	source compose.Source
 
 	detach, wait, removeOrphans bool // of up
-	waitSeconds                 int
+	waitSeconds                 int  // 0 if it is not given
 	pull                        string
 	plainHTTP                   bool
 	disks                       *bool // nil if it is not given
+	noDeps, forceRecreate       bool
+	scale                       map[string]int
+	before014                   bool // no flag: the cluster's upgrade is not finalized
+
+	oneOff                      *compose.OneOff // of run
+	copy                        tools.Copy      // of cp
+	killSeconds                 int             // of stop and restart; negative if it is not given
+	includeDeps, ignoreFailures bool            // of pull
 
 	volumes bool // of down
 	follow  bool // of logs
+	tail    *int // nil for all
 	quiet   bool // of config
 
 	terminal terminalFlags // of exec
+	process  processFlags
 	index    int
 }
 
 func composeCommands() []*Command {
-	return endingWithin(printGrace,
+	commands := endingWithin(printGrace,
 		composeVerb(composeUp, composeUpFlags, &Command{
 			Verb: "up", Args: "[SERVICE ...]", Short: "start or update the services of a Compose file",
 			Long: "Each service becomes the job PROJECT-SERVICE. The command pulls the images, copies the files " +
@@ -58,14 +72,14 @@ func composeCommands() []*Command {
 		composeVerb(composeLogs, func(fs *flag.FlagSet, o *composeOptions) {
 			fs.BoolVar(&o.follow, "f", false, "follow the output until the services end")
 			fs.BoolVar(&o.follow, "follow", false, "the same as -f")
+			fs.Func("tail", "begin with this `number` of last lines of each task, or with all", o.setTail)
+			fs.Func("n", "the same as --tail `number`", o.setTail)
 		}, &Command{
 			Verb: "logs", Args: "[SERVICE ...]", Short: "print the output of a project's services",
 			Long: "With plain tools: tail -f /dc/jobs/PROJECT-SERVICE/log", Example: "dcctl compose logs -f web",
 		}),
 		composeVerb(composeExec, func(fs *flag.FlagSet, o *composeOptions) {
-			o.terminal.add(fs)
-			fs.BoolVar(&o.terminal.always, "it", false, "the same as -t")
-			fs.Bool("i", true, "standard input is always passed to the command")
+			composeSessionFlags(fs, o)
 			fs.IntVar(&o.index, "index", 1, "use the `nth` running task of the service")
 		}, &Command{
 			Verb: "exec", Args: "SERVICE COMMAND [ARG ...]", Short: "run a command inside a task of a service",
@@ -82,7 +96,18 @@ func composeCommands() []*Command {
 				"the file does not ask for.",
 			Example: "dcctl compose config",
 		}),
+		composeCopyCommand(),
 	)
+	commands = append(commands, endingWithin(printGrace, composeControlCommands()...)...)
+	return append(commands, composeRunCommand()) // it waits for the user's command
+}
+
+func composeSessionFlags(fs *flag.FlagSet, o *composeOptions) {
+	o.terminal.add(fs)
+	o.process.add(fs)
+	fs.BoolVar(&o.terminal.always, "it", false, "the same as -t")
+	fs.BoolVar(&o.terminal.never, "no-tty", false, "the same as -T")
+	fs.Bool("i", true, "standard input is always passed to the command")
 }
 
 // A composeCall is one run of a verb of compose.
@@ -121,11 +146,13 @@ func addComposeSource(fs *flag.FlagSet, src *compose.Source) {
 	repeated("env-file", &src.EnvFiles, "read variables from this `file` instead of .env; may be repeated")
 	repeated("profile", &src.Profiles, "also use the services of this `profile`; may be repeated")
 	fs.StringVar(&src.Name, "project-name", "", "the project's `name`, instead of that in the file or of its directory")
-	fs.StringVar(&src.Name, "p", "", "the same as --project-`name`")
+	if fs.Lookup("p") == nil {
+		fs.StringVar(&src.Name, "p", "", "the same as --project-`name`")
+	}
 	fs.StringVar(&src.Dir, "project-directory", "", "the `directory` at which relative paths start")
 }
 
-// composeVerbFirst moves the verb of `compose [-f FILE] VERB` before those flags. There -f always names a file.
+// composeVerbFirst moves the verb of `compose [-f FILE] VERB` before those flags. There -f and -p have one meaning.
 func composeVerbFirst(args []string) []string {
 	if args[0] != "compose" {
 		return args
@@ -133,9 +160,7 @@ func composeVerbFirst(args []string) []string {
 	var flags []string
 	for i := 1; i < len(args); i++ {
 		name, value, joined := strings.Cut(args[i], "=")
-		if name == "-f" {
-			name = "--file"
-		}
+		name = cmp.Or(map[string]string{"-f": "--file", "-p": "--project-name"}[name], name)
 		switch {
 		case !strings.HasPrefix(name, "-"):
 			return slices.Concat([]string{args[0], args[i]}, flags, args[i+1:])
@@ -157,8 +182,8 @@ func (c composeCall) warn(lines ...string) {
 	}
 }
 
-// translate returns the whole app, and those of its services that the arguments name or that these depend on.
-func (c composeCall) translate(ctx context.Context) (app *compose.App, chosen []*compose.Service, err error) {
+// load returns the whole project, and the part that the arguments name or, without --no-deps, that this depends on.
+func (c composeCall) load(ctx context.Context) (project, selected *types.Project, err error) {
 	project, warnings, err := compose.Load(ctx, c.source)
 	if c.warn(warnings...); err != nil {
 		return nil, nil, err
@@ -166,11 +191,33 @@ func (c composeCall) translate(ctx context.Context) (app *compose.App, chosen []
 	if project, err = project.WithServicesEnabled(c.args...); err != nil {
 		return nil, nil, err
 	}
-	selected, err := project.WithSelectedServices(c.args)
+	reach := types.IncludeDependencies
+	if c.noDeps {
+		reach = types.IgnoreDependencies
+	}
+	selected, err = project.WithSelectedServices(c.args, reach)
+	return project, selected, err
+}
+
+// translate returns the whole app, and the services that load selects.
+func (c composeCall) translate(ctx context.Context) (app *compose.App, chosen []*compose.Service, err error) {
+	project, selected, err := c.load(ctx)
+	if err == nil && c.oneOff != nil {
+		err = c.oneOff.Override(project, c.args[0])
+	}
 	if err != nil {
 		return nil, nil, err
 	}
-	if app, err = compose.Translate(project, compose.Cluster{UID: os.Geteuid(), InData: c.inData}); err != nil {
+	for name, replicas := range c.scale {
+		s, ok := project.Services[name]
+		if _, chosen := selected.Services[name]; !ok || !chosen || s.Deploy != nil && s.Deploy.Mode == "global" {
+			return nil, nil, fmt.Errorf("--scale: %s is not among the services to start, or has mode global", name)
+		}
+		s.SetScale(replicas)
+		project.Services[name] = s
+	}
+	cluster := compose.Cluster{UID: os.Geteuid(), InData: c.inData, Before014: c.before014}
+	if app, err = compose.Translate(project, cluster); err != nil {
 		return nil, nil, err
 	}
 	c.warn(app.Warnings...)

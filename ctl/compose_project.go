@@ -65,12 +65,14 @@ func (p *composeProject) lock(ctx context.Context) (unlock func(), err error) {
 	return func() { f.Close() }, nil
 }
 
-// A composeJob is the job that has a service's name.
+// A composeJob is the job that has a service's name, or a job of `run`.
 type composeJob struct {
 	jobStatus
 	service, dir string
 	spec         []byte
-	ours         bool // it is the caller's, and a job of this service
+	parsed       *jobspec.Spec // not nil if it is ours
+	failures     int           // of its tasks, lately
+	ours         bool          // it is the caller's, and a job of this service
 }
 
 func (j *composeJob) ended() bool { return hasEnded(j.Phase) }
@@ -81,12 +83,17 @@ func hasEnded(phase string) bool {
 
 // job returns nil if there is none.
 func (p *composeProject) job(service string) (*composeJob, error) {
-	j := &composeJob{service: service, dir: filepath.Join(p.jobs, compose.JobName(p.name, service))}
+	return p.jobNamed(service, compose.JobName(p.name, service))
+}
+
+func (p *composeProject) jobNamed(service, name string) (*composeJob, error) {
+	j := &composeJob{service: service, dir: filepath.Join(p.jobs, name)}
 	var status struct {
 		jobStatus
-		Owner int
+		Owner, Failures int
 	}
 	err := readStatus(j.dir+"/status", &status)
+	j.failures = status.Failures
 	if j.jobStatus = status.jobStatus; err == nil && status.Owner == os.Geteuid() {
 		j.spec, err = os.ReadFile(j.dir + "/spec.yaml")
 	}
@@ -94,13 +101,23 @@ func (p *composeProject) job(service string) (*composeJob, error) {
 		return nil, nil
 	}
 	if spec, failed := jobspec.Parse(j.spec); failed == nil {
-		j.ours = spec.Env[compose.ServiceVariable] == p.name+"/"+service
+		j.parsed, j.ours = spec, spec.Env[compose.ServiceVariable] == p.name+"/"+service
 	}
 	return j, err
 }
 
-// jobsOf returns the jobs of services, by default of all, in the order in which they were first started.
-func (p *composeProject) jobsOf(services []string) (jobs []*composeJob, err error) {
+// jobsOf is serviceJobs, followed by the jobs of `run` if no service is named.
+func (p *composeProject) jobsOf(services []string) ([]*composeJob, error) {
+	jobs, err := p.serviceJobs(services)
+	if err != nil || len(services) > 0 {
+		return jobs, err
+	}
+	oneOffs, err := p.oneOffs(p.store.Services)
+	return append(jobs, oneOffs...), err
+}
+
+// serviceJobs returns the jobs of services, by default of all, in the order in which they were first started.
+func (p *composeProject) serviceJobs(services []string) (jobs []*composeJob, err error) {
 	named := len(services) > 0
 	if !named {
 		services = p.store.Services

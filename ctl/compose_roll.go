@@ -16,22 +16,36 @@ import (
 // A composeStep is a service on its way up.
 type composeStep struct {
 	*compose.Service
-	spec    []byte
-	action  string      // what was done about it; empty while it waits for others
-	job     *composeJob // as last seen; nil without replicas
-	version int         // that it is to run
-	changed time.Time   // when its tasks last made progress
+	spec        []byte
+	keepsSpec   bool // its job runs again with the spec that it has
+	mustRestart bool // its tasks are replaced even if nothing has changed
+	onlyWaits   bool // for its dependencies, as the service of `run` does
+
+	replaced bool        // it gets new tasks in place of earlier ones
+	action   string      // what was done about it; empty while it waits for others
+	job      *composeJob // as last seen; nil without replicas
+	version  int         // that it is to run
+	changed  time.Time   // when its tasks last made progress
+}
+
+// stepOf returns nil for a service that the command leaves alone.
+func stepOf(steps []*composeStep, service string) *composeStep {
+	if i := slices.IndexFunc(steps, func(s *composeStep) bool { return s.Name == service }); i >= 0 {
+		return steps[i]
+	}
+	return nil
+}
+
+func (c composeCall) rollAndPrint(ctx context.Context, p *composeProject, steps []*composeStep) error {
+	if err := c.roll(ctx, p, steps); err != nil {
+		return err
+	}
+	return c.printSteps(steps)
 }
 
 // roll submits each service when its dependencies are met, and waits for all of them. As in Docker, the order holds
 // only here: a task that runs again later does not wait for anything.
-func (c composeCall) roll(
-	ctx context.Context, p *composeProject, services []*compose.Service, specs map[string][]byte,
-) error {
-	var steps []*composeStep
-	for _, s := range services {
-		steps = append(steps, &composeStep{Service: s, spec: specs[s.Name]})
-	}
+func (c composeCall) roll(ctx context.Context, p *composeProject, steps []*composeStep) error {
 	defer c.showLine("")
 	for {
 		waiting, err := c.advance(ctx, p, steps)
@@ -39,18 +53,20 @@ func (c composeCall) roll(
 			return err
 		}
 		if len(waiting) == 0 {
-			break
+			return nil
 		}
 		c.showLine(progressBar(len(steps)-len(waiting), len(steps)) + " waiting for " + strings.Join(waiting, ", "))
 		if !retry.Sleep(ctx, lookEvery) {
 			return ctx.Err()
 		}
 	}
+}
+
+func (c composeCall) printSteps(steps []*composeStep) error {
 	t := &table{columns: []string{"service", "job", "action"}}
 	for _, s := range steps {
 		t.rows = append(t.rows, []string{s.Name, s.Job, s.action})
 	}
-	c.showLine("")
 	return t.print(c.Stdout, c.JSON)
 }
 
@@ -67,7 +83,7 @@ func (c composeCall) advance(
 			err = c.begin(ctx, p, s, steps)
 		}
 		if err == nil && s.job != nil {
-			err = s.look(p)
+			err = s.look(p, c.waitSeconds == 0)
 		}
 		if err != nil {
 			return nil, err
@@ -86,7 +102,11 @@ func (c composeCall) advance(
 func (c composeCall) begin(ctx context.Context, p *composeProject, s *composeStep, steps []*composeStep) error {
 	var warnings []string
 	for _, d := range s.DependsOn {
-		other := steps[slices.IndexFunc(steps, func(other *composeStep) bool { return other.Name == d.Service })]
+		other := stepOf(steps, d.Service)
+		if other == nil {
+			continue
+		}
+		s.mustRestart = s.mustRestart || d.Restart && other.replaced
 		switch met, failure := other.meets(d.Condition, c.waitSeconds); {
 		case failure != "" && d.Required:
 			return c.fail(other, failure+", so "+s.Name+" was not started or updated")
@@ -98,6 +118,10 @@ func (c composeCall) begin(ctx context.Context, p *composeProject, s *composeSte
 	}
 	c.showLine("")
 	c.warn(warnings...)
+	if s.onlyWaits {
+		s.action = "unchanged"
+		return nil
+	}
 	return s.submit(ctx, p)
 }
 
@@ -108,37 +132,72 @@ func (s *composeStep) submit(ctx context.Context, p *composeProject) (err error)
 			old, err = p.job(s.Name)
 		}
 	}
-	alike := old != nil && equalButForPeers(old.spec, s.spec) && (old.Desired == s.Replicas || old.Type == "system")
 	switch {
 	case err != nil:
 		return err
 	case s.Replicas == 0:
 		s.action = "stopped"
 		return nil
-	case alike && (!old.ended() && bytes.Equal(old.spec, s.spec) || s.Awaited && old.Phase == "succeeded"):
-		s.action, s.job = "unchanged", old
-	case alike && !old.ended():
-		s.action = "reconfigured"
-	case old != nil && !old.ended():
-		s.action = "updated"
+	case s.keepsSpec && (old == nil || !old.ours):
+		return fmt.Errorf("the job %s was removed meanwhile", s.Job)
+	case s.keepsSpec:
+		s.spec = old.spec
+	}
+	s.job, s.changed = &composeJob{}, time.Now()
+	if old == nil || old.ended() {
+		return s.start(ctx, p, old)
+	}
+	return s.update(ctx, p, old)
+}
+
+// start runs a service that has no job, or one that has ended.
+func (s *composeStep) start(ctx context.Context, p *composeProject, old *composeJob) (err error) {
+	s.action, s.version = "started", 1
+	switch {
+	case old != nil && s.isLike(old) && s.Awaited && old.Phase == "succeeded" && !s.mustRestart:
+		s.action, s.version = "unchanged", old.Version
+		return nil
+	case s.keepsSpec:
+		err = tellJob(old.dir, "start")
 	default:
-		s.action = "started"
+		_, err = p.withStreams(bytes.NewReader(s.spec), p.Stdout).submit(ctx, "-")
 	}
-	if s.job == nil {
-		env := *p.Env
-		env.Stdin = bytes.NewReader(s.spec)
-		if _, err := env.submit(ctx, "-"); err != nil {
+	s.replaced = old != nil && (s.mustRestart || !s.hasTasksOf(old))
+	return err
+}
+
+// update changes a live job. It counts the versions itself, because an update may be rolled back at once.
+func (s *composeStep) update(ctx context.Context, p *composeProject, old *composeJob) error {
+	s.action, s.version, s.replaced = "unchanged", old.Version, !s.hasTasksOf(old)
+	// A halted update keeps the old version in the tasks that it has not reached, and gives it to added ones.
+	halted := old.Update == "halted" && (old.Outdated > 0 || !s.isLike(old)) && !s.keepsSpec
+	if !s.replaced && (s.mustRestart || halted) {
+		s.action, s.version, s.replaced = "restarted", s.version+1, true
+		if err := tellJob(old.dir, "restart"); err != nil {
 			return err
 		}
-		s.job = &composeJob{}
-		if err := s.look(p); err != nil {
-			return err
-		}
 	}
-	if s.version, s.changed = s.job.Version, time.Now(); s.action == "updated" || s.action == "reconfigured" {
-		s.version = old.Version + 1 // it may have been rolled back already
+	switch {
+	case !s.isLike(old):
+		s.action = "updated"
+	case bytes.Equal(old.spec, s.spec):
+		return nil
+	case !s.replaced:
+		s.action = "reconfigured"
 	}
-	return nil
+	s.version++
+	_, err := p.withStreams(bytes.NewReader(s.spec), p.Stdout).submit(ctx, "-")
+	return err
+}
+
+func (s *composeStep) isLike(old *composeJob) bool {
+	return equalButForPeers(old.spec, s.spec) && (old.Desired == s.Replicas || old.Type == "system")
+}
+
+// hasTasksOf tells whether the service's spec would replace none of a job's tasks.
+func (s *composeStep) hasTasksOf(old *composeJob) bool {
+	spec, err := jobspec.Parse(s.spec)
+	return err == nil && old.parsed != nil && bytes.Equal(spec.Shape().Digest, old.parsed.Shape().Digest)
 }
 
 // equalButForPeers tells whether two specs differ at most in the lists that change in running tasks.
@@ -151,21 +210,38 @@ func equalButForPeers(a, b []byte) bool {
 	return err1 == nil && err2 == nil && bytes.Equal(first.WithoutLivePeers().YAML(), second.WithoutLivePeers().YAML())
 }
 
-func (s *composeStep) look(p *composeProject) error {
+// look notes progress. With the default timeout, a task that is still starting counts as that.
+func (s *composeStep) look(p *composeProject, byDefault bool) error {
 	now, err := p.job(s.Name)
 	if err != nil {
 		return err
 	} else if now == nil {
 		return fmt.Errorf("the job %s was removed meanwhile", s.Job)
 	}
-	if now.Ready-now.Outdated > s.job.Ready-s.job.Outdated && now.Problem == "" {
+	if now.Ready-now.Outdated > s.job.Ready-s.job.Outdated && now.Problem != "restart-loop" {
+		s.changed = time.Now()
+	}
+	// Only a long wait is worth reading the tasks.
+	if time.Since(s.changed) > defaultWaitSeconds*time.Second/2 && byDefault && p.isStarting(now) {
 		s.changed = time.Now()
 	}
 	s.job = now
 	return nil
 }
 
-// meets tells whether a service meets a condition of depends_on, or else why it never will.
+// isStarting tells whether a task is still within the time that its health check allows. `start` and `restart` read no
+// image, so they cannot compute that time.
+func (p *composeProject) isStarting(j *composeJob) bool {
+	tasks, err := p.readTable(j.dir + "/ps")
+	return err == nil && j.Phase == "running" && j.failures == 0 &&
+		slices.ContainsFunc(tasks.rows, func(row []string) bool {
+			return tasks.cell(row, "state") == "running" && tasks.cell(row, "ready") != "true" &&
+				!strings.HasPrefix(tasks.cell(row, "reason"), "not ready")
+		})
+}
+
+// meets tells whether a service meets a condition of depends_on, or else why it never will. A timeout of 0 is the
+// default.
 func (s *composeStep) meets(condition string, timeoutSeconds int) (met bool, failure string) {
 	j := s.job
 	if j == nil {
@@ -173,8 +249,13 @@ func (s *composeStep) meets(condition string, timeoutSeconds int) (met bool, fai
 	}
 	current := j.Outdated == 0 && j.Pending == 0
 	ready := j.Update == "done" && j.Ready > 0 && j.Ready+j.Succeeded >= j.Desired
+	mayRecover := j.Outdated == 0 && j.ours && j.parsed.Docker.Enabled // the scheduler then finishes a halted update
+	timeout := time.Duration(timeoutSeconds) * time.Second
+	if timeout == 0 {
+		timeout = max(defaultWaitSeconds*time.Second, s.StartTimeout())
+	}
 	switch {
-	case j.Version != s.version || j.Update == "halted":
+	case j.Version != s.version || j.Update == "halted" && (!mayRecover || j.ended()):
 		return false, "has not taken the update"
 	case condition == compose.Started && (j.ended() || current && j.Running > 0),
 		condition == compose.Healthy && current && ready,
@@ -185,8 +266,8 @@ func (s *composeStep) meets(condition string, timeoutSeconds int) (met bool, fai
 	case j.Problem == "restart-loop":
 		return false, "keeps failing"
 	case (condition == compose.Completed || s.Awaited) && j.Running > 0: // a migration may take any time
-	case time.Since(s.changed) > time.Duration(timeoutSeconds)*time.Second:
-		return false, fmt.Sprintf("is not ready after %d s (--wait-timeout)", timeoutSeconds)
+	case time.Since(s.changed) > timeout:
+		return false, fmt.Sprintf("is not ready after %.0f s (--wait-timeout)", timeout.Seconds())
 	}
 	return false, ""
 }

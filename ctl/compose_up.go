@@ -1,19 +1,22 @@
 package ctl
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"flag"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"missingos/ctl/internal/compose"
 	"missingos/ctl/internal/pull"
 )
+
+const defaultWaitSeconds = 300
 
 var pullPolicies = map[string]pull.Policy{"always": pull.Always, "missing": pull.IfMissing, "never": pull.Never}
 
@@ -21,7 +24,45 @@ func composeUpFlags(fs *flag.FlagSet, o *composeOptions) {
 	fs.BoolVar(&o.detach, "d", false, "return when the services have started")
 	fs.BoolVar(&o.detach, "detach", false, "the same as -d")
 	fs.BoolVar(&o.wait, "wait", false, "return when the services are up to date and ready")
-	fs.IntVar(&o.waitSeconds, "wait-timeout", 300, "give up on a service that makes no progress for these `seconds`")
+	fs.BoolVar(&o.forceRecreate, "force-recreate", false, "replace the tasks of the named services, changed or not")
+	o.scale = map[string]int{}
+	fs.Func("scale", "run this many tasks, as `SERVICE=NUMBER`; may be repeated", func(text string) error {
+		service, number, _ := strings.Cut(text, "=")
+		replicas, err := strconv.ParseUint(number, 10, 31)
+		if err != nil {
+			return errors.New("want SERVICE=NUMBER")
+		}
+		o.scale[service] = int(replicas)
+		return nil
+	})
+	composeDeployFlags(fs, o)
+}
+
+func composeWaitFlags(fs *flag.FlagSet, o *composeOptions) {
+	fs.BoolVar(&o.wait, "wait", false, "return when the services are ready")
+	composeWaitTimeoutFlag(fs, o)
+}
+
+func composeWaitTimeoutFlag(fs *flag.FlagSet, o *composeOptions) {
+	fs.Func("wait-timeout", "give up on a service that makes no progress for these `seconds` "+
+		"(default 300, or as long as its health check allows)", func(text string) error {
+		seconds, err := strconv.ParseInt(text, 0, 64)
+		if err != nil || seconds < 1 {
+			return errors.New("want a number above 0")
+		}
+		o.waitSeconds = int(min(seconds, math.MaxInt32))
+		return nil
+	})
+}
+
+func (o *composeOptions) waitTimeout() time.Duration {
+	return time.Duration(cmp.Or(o.waitSeconds, defaultWaitSeconds)) * time.Second
+}
+
+// composeDeployFlags are those of up and run.
+func composeDeployFlags(fs *flag.FlagSet, o *composeOptions) {
+	composeWaitTimeoutFlag(fs, o)
+	fs.BoolVar(&o.noDeps, "no-deps", false, "do not start, update or wait for the services that these depend on")
 	fs.BoolVar(&o.removeOrphans, "remove-orphans", false, "remove the jobs of services that have left the file")
 	fs.StringVar(&o.pull, "pull", "", "pull images `always`, if missing, or never, whatever pull_policy says")
 	fs.BoolVar(&o.plainHTTP, "plain-http", false, "speak to registries without TLS")
@@ -33,15 +74,22 @@ func composeUpFlags(fs *flag.FlagSet, o *composeOptions) {
 		})
 }
 
+// translateForCluster is translate for the commands that submit specs.
+func (c composeCall) translateForCluster(
+	ctx context.Context,
+) (p *composeProject, app *compose.App, services []*compose.Service, err error) {
+	if _, known := pullPolicies[cmp.Or(c.pull, "missing")]; !known {
+		return nil, nil, nil, usagef("--pull takes always, missing or never")
+	}
+	c.before014 = c.isBefore014(ctx)
+	if app, services, err = c.translate(ctx); err == nil {
+		p, err = openComposeProject(c.Env, app.Name)
+	}
+	return p, app, services, err
+}
+
 func composeUp(ctx context.Context, c composeCall) error {
-	if _, known := pullPolicies[cmp.Or(c.pull, "missing")]; !known || c.waitSeconds < 1 {
-		return usagef("--pull takes always, missing or never, and --wait-timeout a number above 0")
-	}
-	app, services, err := c.translate(ctx)
-	if err != nil {
-		return err
-	}
-	p, err := openComposeProject(c.Env, app.Name)
+	p, app, services, err := c.translateForCluster(ctx)
 	if err != nil {
 		return err
 	}
@@ -54,9 +102,12 @@ func composeUp(ctx context.Context, c composeCall) error {
 			names = append(names, s.Name)
 		}
 	}
-	jobs, err := p.jobsOf(names)
+	if len(names) == 0 {
+		return nil
+	}
+	jobs, err := p.serviceJobs(names)
 	if err == nil {
-		err = p.printLogs(ctx, jobs, true)
+		err = p.printLogs(ctx, jobs, true, nil)
 	}
 	if ctx.Err() != nil {
 		fmt.Fprintln(c.Stderr, "stopping the services")
@@ -67,7 +118,6 @@ func composeUp(ctx context.Context, c composeCall) error {
 	return err
 }
 
-// deploy checks all that it can before it changes anything that a running task uses.
 func (c composeCall) deploy(
 	ctx context.Context, p *composeProject, app *compose.App, services []*compose.Service,
 ) error {
@@ -76,24 +126,36 @@ func (c composeCall) deploy(
 		return err
 	}
 	defer unlock()
-	if err := p.checkNames(services); err != nil {
+	steps, err := c.prepare(ctx, p, app, services)
+	if err != nil {
 		return err
+	}
+	return c.rollAndPrint(ctx, p, steps)
+}
+
+// prepare pulls the images, and writes the files and secrets. It checks all that it can before it changes anything that
+// a running task uses.
+func (c composeCall) prepare(
+	ctx context.Context, p *composeProject, app *compose.App, services []*compose.Service,
+) (steps []*composeStep, _ error) {
+	if err := p.checkNames(services); err != nil {
+		return nil, err
 	}
 	app.Disks = c.disks
 	changes, err := p.store.Prepare(app, services)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	c.warn(changes.Warnings...)
 	if err := c.pullImages(ctx, services); err != nil {
-		return err
+		return nil, err
 	}
 	if err := changes.CreateSecrets(); err != nil {
-		return err
+		return nil, err
 	}
 	specs, err := p.checkSpecs(ctx, services)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	progress := newProgressLine(c.Env)
 	err = changes.Apply(func(done, total int) error {
@@ -101,12 +163,19 @@ func (c composeCall) deploy(
 		return ctx.Err()
 	})
 	if progress.clear(); err != nil {
-		return err
+		return nil, err
 	}
 	if err := c.handleOrphans(ctx, p, app); err != nil {
-		return err
+		return nil, err
 	}
-	return c.roll(ctx, p, services, specs)
+	if err := p.sweepOneOffs(); err != nil {
+		c.warn("ended jobs of `run --rm` were not removed: " + err.Error())
+	}
+	for _, s := range services {
+		forced := c.forceRecreate && c.names(s.Name)
+		steps = append(steps, &composeStep{Service: s, spec: specs[s.Name], mustRestart: forced})
+	}
+	return steps, nil
 }
 
 // checkNames keeps a project from updating a job that only happens to have the name of one of its own.
@@ -143,6 +212,7 @@ func (c composeCall) pullImages(ctx context.Context, services []*compose.Service
 			}
 			pulled[s.Image] = image
 		}
+		s.UseImageCheck(image.Health)
 		c.warn(s.UseImage(image.Ref, image.Config.Volumes)...)
 	}
 	return refusals.OrNil()
@@ -158,9 +228,7 @@ func (p *composeProject) checkSpecs(ctx context.Context, services []*compose.Ser
 		}
 		text, err := s.Spec()
 		if specs[s.Name] = text; err == nil {
-			env := *p.Env
-			env.Stdin = bytes.NewReader(text)
-			_, err = env.sendSpec(ctx, "jobs/plan", "-")
+			err = p.plan(ctx, text)
 		}
 		if errors.Is(err, context.Canceled) {
 			return nil, err

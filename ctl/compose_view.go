@@ -142,10 +142,11 @@ func composeLogs(ctx context.Context, c composeCall) error {
 	if err != nil {
 		return err
 	}
-	return p.printLogs(ctx, jobs, c.follow)
+	jobs = slices.DeleteFunc(jobs, func(j *composeJob) bool { return !j.endless() }) // those of run
+	return p.printLogs(ctx, jobs, c.follow, c.tail)
 }
 
-func (p *composeProject) printLogs(ctx context.Context, jobs []*composeJob, follow bool) error {
+func (p *composeProject) printLogs(ctx context.Context, jobs []*composeJob, follow bool, tail *int) error {
 	var printing sync.Mutex
 	group, ctx := errgroup.WithContext(ctx)
 	if !follow {
@@ -155,7 +156,17 @@ func (p *composeProject) printLogs(ctx context.Context, jobs []*composeJob, foll
 		group.Go(func() error {
 			env := *p.Env
 			env.Stdout = &serviceLog{env: p.Env, service: j.service, printing: &printing}
-			return runJobLogs(ctx, &env, &follow, []string{filepath.Base(j.dir)})
+			l := &logs{env: &env, dir: j.dir, names: []string{"log"}}
+			defer l.close()
+			if tail != nil {
+				if err := l.printTail(*tail); err != nil || !follow {
+					return err
+				}
+			}
+			if !follow {
+				return l.look()
+			}
+			return untilEnd(ctx, j.dir, l.look)
 		})
 	}
 	return group.Wait()
@@ -195,18 +206,34 @@ func composeExec(ctx context.Context, c composeCall) error {
 	if len(c.args) < 2 || c.index < 1 {
 		return usagef("compose exec needs a service and a command, and --index counts from 1")
 	}
-	_, jobs, err := c.jobs(ctx, c.args[:1])
+	j, tasks, err := c.runningTasks(ctx, c.args[0])
 	if err != nil {
 		return err
+	}
+	o := &execOptions{terminal: c.terminal, process: c.process, stream: true}
+	return o.run(ctx, c.Env, append([]string{filepath.Base(j.dir), tasks[0]}, c.args[1:]...))
+}
+
+// runningTasks returns the task of a service that --index names, or else all that run. There is at least one.
+func (c composeCall) runningTasks(ctx context.Context, service string) (_ *composeJob, running []string, _ error) {
+	_, jobs, err := c.jobs(ctx, []string{service})
+	if err != nil {
+		return nil, nil, err
 	}
 	tasks, err := c.readTable(jobs[0].dir + "/ps")
 	if err != nil {
-		return err
+		return nil, nil, err
 	}
-	running := slices.DeleteFunc(tasks.rows, func(row []string) bool { return tasks.cell(row, "state") != "running" })
-	if len(running) < c.index {
-		return fmt.Errorf("%s has %d running tasks; see `dcctl compose ps`", c.args[0], len(running))
+	for _, row := range tasks.rows {
+		if tasks.cell(row, "state") == "running" {
+			running = append(running, tasks.cell(row, "task"))
+		}
 	}
-	task := []string{filepath.Base(jobs[0].dir), tasks.cell(running[c.index-1], "task")}
-	return (&execOptions{terminal: c.terminal, stream: true}).run(ctx, c.Env, append(task, c.args[1:]...))
+	if len(running) < max(c.index, 1) {
+		return nil, nil, fmt.Errorf("%s has %d running tasks; see `dcctl compose ps`", service, len(running))
+	}
+	if c.index > 0 {
+		running = running[c.index-1 : c.index]
+	}
+	return jobs[0], running, nil
 }

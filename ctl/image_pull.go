@@ -14,6 +14,8 @@ import (
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"missingos/ctl/internal/pull"
+	"missingos/scheduler/driver/image"
+	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
 	"missingos/srv/dc/imagestore"
 )
@@ -25,6 +27,7 @@ type pullOptions = pull.Options
 type pulledImage struct {
 	Ref    string // in full, with its digest; a spec that names it needs no registry
 	Config ocispec.ImageConfig
+	Health *jobspec.Check // may be nil
 
 	downloadedBytes int64
 }
@@ -73,7 +76,7 @@ func pullImage(ctx context.Context, env *Env, ref string, o pullOptions) (none p
 	if err := store.Collect(ctx, time.Now(), env.imageUses); err != nil {
 		fmt.Fprintf(env.Stderr, "dcctl: %sreplaced images were not removed: %v\n", warningPrefix, err)
 	}
-	return pulledImage{img.Ref.String(), img.Config, img.DownloadedBytes}, nil
+	return pulledImage{img.Ref.String(), img.Config, image.HealthOf(img.ConfigText), img.DownloadedBytes}, nil
 }
 
 // dockerConfig returns the path of Docker's credentials file, or "".

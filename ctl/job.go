@@ -112,15 +112,19 @@ func runJob(ctx context.Context, env *Env, wait any, args []string) error {
 	if err != nil {
 		return err
 	}
-	if env.JSON {
-		fmt.Fprintf(env.Stdout, "{\"job\":%q}\n", filepath.Base(dir))
-	} else {
-		fmt.Fprintln(env.Stdout, filepath.Base(dir))
-	}
+	env.printJobName(dir)
 	if !*wait.(*bool) {
 		return nil
 	}
 	return showProgress(ctx, env, dir)
+}
+
+func (e *Env) printJobName(dir string) {
+	if e.JSON {
+		fmt.Fprintf(e.Stdout, "{\"job\":%q}\n", filepath.Base(dir))
+	} else {
+		fmt.Fprintln(e.Stdout, filepath.Base(dir))
+	}
 }
 
 func runJobPs(_ context.Context, env *Env, _ any, args []string) error {

@@ -7,8 +7,11 @@ import (
 	"errors"
 	"flag"
 	"io"
+	"maps"
 	"os"
 	"slices"
+	"strings"
+	"unicode/utf8"
 
 	"missingos/scheduler/driver/session"
 	"missingos/srv/dc"
@@ -17,7 +20,47 @@ import (
 
 type execOptions struct {
 	terminal      terminalFlags
+	process       processFlags
 	input, stream bool
+}
+
+// processFlags are -u, -e and -w.
+type processFlags struct {
+	user, workdir string
+	env           []string // NAME=VALUE, or NAME
+}
+
+func (f *processFlags) add(fs *flag.FlagSet) {
+	addVariable := func(v string) error {
+		if name, _, _ := strings.Cut(v, "="); name == "" || !utf8.ValidString(v) {
+			return errors.New("want NAME=VALUE or NAME, in UTF-8")
+		}
+		f.env = append(f.env, v)
+		return nil
+	}
+	fs.StringVar(&f.user, "u", "", "run the command as this `user` of the image, optionally with :GROUP")
+	fs.StringVar(&f.user, "user", "", "the same as -u `user`")
+	fs.StringVar(&f.workdir, "w", "", "run the command in this `directory`")
+	fs.StringVar(&f.workdir, "workdir", "", "the same as -w `directory`")
+	fs.Func("e", "set a `variable`, as NAME=VALUE, or as NAME to pass on your own; may be repeated", addVariable)
+	fs.Func("env", "the same as -e `variable`", addVariable)
+}
+
+func (f *processFlags) given() bool { return f.user != "" || f.workdir != "" || len(f.env) > 0 }
+
+// start keeps the last value of each variable.
+func (f *processFlags) start(env *Env, command []string) *session.Start {
+	variables := map[string]string{}
+	for _, v := range f.env {
+		if name, _, hasValue := strings.Cut(v, "="); hasValue {
+			variables[name] = v
+		} else if value := env.Getenv(name); value != "" {
+			variables[name] = name + "=" + value
+		}
+	}
+	return &session.Start{
+		Command: command, User: f.user, Workdir: f.workdir, Env: slices.Sorted(maps.Values(variables)),
+	}
 }
 
 func jobExec() *Command {
@@ -32,6 +75,7 @@ With plain tools: exec 3<>/dc/jobs/JOB/tasks/TASK/exec; echo COMMAND >&3; cat <&
 		Flags: func(fs *flag.FlagSet) any {
 			o := &execOptions{}
 			o.terminal.add(fs)
+			o.process.add(fs)
 			fs.BoolVar(&o.terminal.always, "it", false, "the same as -t")
 			fs.BoolVar(&o.input, "i", false, "read all of standard input (at most 1 MiB) and pass it to the command")
 			fs.BoolVar(&o.stream, "stream", false, "pass standard input to the command as it arrives, without a limit")
@@ -53,6 +97,13 @@ func (o *execOptions) run(ctx context.Context, env *Env, args []string) error {
 	terminal, err := o.terminal.choose(env.typedAtPrompt())
 	if err != nil {
 		return err
+	}
+	if o.process.given() { // only a session takes them
+		streams := *env
+		if !terminal && !o.stream && !o.input {
+			streams.Stdin = strings.NewReader("")
+		}
+		return streams.runSession(ctx, args[0], args[1], o.process.start(env, args[2:]), terminal)
 	}
 	if terminal || o.stream {
 		err := env.runSession(ctx, args[0], args[1], &session.Start{Command: args[2:]}, terminal)

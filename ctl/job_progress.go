@@ -43,14 +43,15 @@ func (s *jobStatus) isWaiting() bool {
 }
 
 // isOverdue tells whether a service's tasks have run for update.deadline without getting ready. The scheduler applies
-// that deadline only to updates.
+// that deadline only to updates, and not to those with docker: true and without a rollback.
 func (s *jobStatus) isOverdue(dir string, waited time.Duration) bool {
-	if !s.endless() || s.Update != "done" || s.Problem == "" || s.isWaiting() {
+	if !s.endless() || s.Problem == "" || s.isWaiting() {
 		return false
 	}
 	text, _ := os.ReadFile(dir + "/spec.yaml")
 	spec, err := jobspec.Parse(text)
-	return err == nil && waited > spec.Update.Deadline
+	return err == nil && waited > spec.Update.Deadline &&
+		(s.Update == "done" || spec.Docker.Enabled && !spec.Update.Rollback)
 }
 
 func (s *jobStatus) String() string {

@@ -3,10 +3,12 @@ package ctl
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"strings"
+	"syscall"
 
 	"missingos/srv/dc"
 )
@@ -75,4 +77,23 @@ func runJobPlan(ctx context.Context, env *Env, _ any, args []string) error {
 		}
 	}
 	return err
+}
+
+// plan says why the cluster would refuse a spec.
+func (e Env) plan(ctx context.Context, spec []byte) error {
+	e.Stdin = bytes.NewReader(spec)
+	_, err := e.sendSpec(ctx, "jobs/plan", "-")
+	return err
+}
+
+// isBefore014 tells whether the cluster refuses the keys of release 0.14. Unlike the status of the upgrade, this needs
+// only the mount. The leader looks at the keys before it looks at the caller's rights.
+func (e Env) isBefore014(ctx context.Context) bool {
+	err := e.plan(ctx, []byte("command: [none]\nulimits: {core: 0}\n"))
+	return errors.Is(err, errors.ErrUnsupported) || errors.Is(err, syscall.EINVAL) // the latter from a leader of 0.13
+}
+
+func needsFormat014(what string) error {
+	return fmt.Errorf("%s needs the formats of %s, and the upgrade is not finalized; see `dcctl upgrade status`",
+		what, dc.Format014.Version())
 }

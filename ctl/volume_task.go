@@ -142,18 +142,7 @@ func (t *diskTask) awaitStart(ctx context.Context, env *Env, dir string) (attemp
 // finishTask ends holdScript. The success of a later attempt would say nothing about what this one has written.
 func finishTask(ctx context.Context, env *Env, dir string, attempt int) error {
 	_ = tellJob(dir, "signal USR1") // or it ends a little later
-	for retry.Sleep(ctx, lookEvery/2) {
-		switch task, err := firstTask(env, dir); {
-		case err != nil:
-			return err
-		case task.Attempt == attempt && task.State == "succeeded":
-			return nil
-		case task.Attempt != attempt || task.State != "running":
-			return fmt.Errorf("the task has not ended normally, so its last writes may be lost: %s",
-				cmp.Or(task.Reason, task.State))
-		}
-	}
-	return ctx.Err()
+	return env.awaitExit(ctx, dir, attempt)
 }
 
 // A dataPath is an existing directory without symbolic links.

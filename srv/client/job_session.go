@@ -17,6 +17,11 @@ import (
 func (j *Jobs) Session(
 	ctx context.Context, node dc.NodeID, a *work.Attempt, start *session.Start, peer session.Peer,
 ) error {
+	if start.GetUser()+start.GetWorkdir() != "" || len(start.GetEnv()) > 0 { // a node of 0.13 would ignore them
+		if err := j.c.cfg.Formats.Check(dc.Format014); err != nil {
+			return err
+		}
+	}
 	var sending sync.WaitGroup
 	defer sending.Wait()
 	ctx, cancel := context.WithCancel(ctx)

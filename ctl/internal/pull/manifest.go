@@ -91,11 +91,12 @@ type selection struct {
 	visited int
 	layers  []oci.Descriptor
 	configs map[string]oci.ImageConfig // by architecture
+	texts   map[string][]byte          // of those configs
 	others  []string                   // what was left out
 }
 
 func selectImage(root oci.Descriptor, wanted []string, read func(oci.Descriptor) ([]byte, error)) (*selection, error) {
-	s := &selection{wanted: wanted, read: read, configs: map[string]oci.ImageConfig{}}
+	s := &selection{wanted: wanted, read: read, configs: map[string]oci.ImageConfig{}, texts: map[string][]byte{}}
 	if err := s.visit(root); err != nil {
 		return nil, err
 	}
@@ -151,7 +152,7 @@ func (s *selection) add(m *manifest) error {
 		return nil
 	}
 	if _, seen := s.configs[arch]; !seen {
-		s.configs[arch] = config.Config
+		s.configs[arch], s.texts[arch] = config.Config, text
 	}
 	for _, layer := range m.Layers {
 		if !slices.ContainsFunc(s.layers, func(d oci.Descriptor) bool { return d.Digest == layer.Digest }) {

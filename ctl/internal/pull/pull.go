@@ -61,6 +61,7 @@ func (o *Options) warn(text string) {
 type Image struct {
 	Ref             imagestore.Ref // with its digest
 	Config          oci.ImageConfig
+	ConfigText      []byte   // also has what Docker adds
 	Lacks           []string // the architectures that it is not for
 	DownloadedBytes int64    // of layers
 }
@@ -111,7 +112,7 @@ func (s *selection) image(ref imagestore.Ref) *Image {
 	img := &Image{Ref: ref}
 	for _, arch := range slices.Backward(s.wanted) {
 		if config, ok := s.configs[arch]; ok {
-			img.Config = config
+			img.Config, img.ConfigText = config, s.texts[arch]
 		} else {
 			img.Lacks = append(img.Lacks, arch)
 		}

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"os/exec"
 	"os/signal"
 	"time"
 
@@ -52,6 +53,7 @@ func hold(command []string) (status int, _ error) {
 			}
 		}
 	}()
+	command = commandLine("exec", command...)
 	if json.NewEncoder(client).Encode(command) != nil || json.NewDecoder(client).Decode(&status) != nil {
 		return 0, errors.New("the client has gone, so the command was hung up")
 	}
@@ -82,4 +84,19 @@ func attach() error {
 	go func() { _, _ = io.Copy(os.Stdout, conn) }()
 	_, err = io.Copy(conn, os.Stdin)
 	return err
+}
+
+// execute becomes a command, or returns the status of a shell that cannot. Runtimes have other statuses for that.
+func execute(command []string) (status int, _ error) {
+	if len(command) == 0 {
+		return 0, errors.New("no command was given")
+	}
+	program, err := exec.LookPath(command[0])
+	if err == nil || errors.Is(err, exec.ErrDot) {
+		err = fmt.Errorf("%s: %w", program, unix.Exec(program, command, os.Environ()))
+	}
+	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, os.ErrNotExist) {
+		return 127, err
+	}
+	return 126, err
 }

@@ -28,6 +28,8 @@ func Main() int {
 	switch tool, args := os.Args[2], os.Args[3:len(os.Args)-1]; tool {
 	case "hold":
 		status, err = hold(args)
+	case "exec":
+		status, err = execute(args)
 	case "attach":
 		err = attach()
 	case "pack", "unpack":
@@ -37,7 +39,7 @@ func Main() int {
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
-		return 1
+		return max(status, 1)
 	}
 	return status
 }
