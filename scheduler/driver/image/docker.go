@@ -55,7 +55,8 @@ func (s savedImage) has(reference string) bool {
 	})
 }
 
-func (u *unpacker) saved(from fs.FS, dir, reference string, img *Image) error {
+// chooseSaved gives img the settings of the image with a tag, and returns its layers with their digests.
+func chooseSaved(from fs.FS, dir, reference string, img *Image) (layers []string, _ []digest.Digest, _ error) {
 	images := savedImages(from, dir)
 	at := slices.IndexFunc(images, func(s savedImage) bool { return s.has(cmp.Or(reference, defaultTag)) })
 	if at < 0 && reference != "" {
@@ -63,7 +64,7 @@ func (u *unpacker) saved(from fs.FS, dir, reference string, img *Image) error {
 		for _, s := range images {
 			tags = append(tags, s.RepoTags...)
 		}
-		return fmt.Errorf("the tag %q: %w; its tags are %.300s", reference, fs.ErrNotExist, fmt.Sprint(tags))
+		return nil, nil, fmt.Errorf("the tag %q: %w; its tags are %.300s", reference, fs.ErrNotExist, fmt.Sprint(tags))
 	}
 	if at < 0 && len(images) > 1 {
 		img.Note = fmt.Sprintf("the image has several tags and the spec names none, so it runs %.100s",
@@ -72,18 +73,26 @@ func (u *unpacker) saved(from fs.FS, dir, reference string, img *Image) error {
 	files := images[max(at, 0)].files()
 	var config config
 	if err := readJSON(from, path.Join(dir, files[0]), &config); err != nil {
-		return err
+		return nil, nil, err
 	}
 	if s := (&search{}); !s.fits(config.Platform) {
 		_, err := s.result(nil)
-		return err
+		return nil, nil, err
 	}
 	if len(config.RootFS.DiffIDs) != len(files)-1 {
-		return errors.New("its manifest and its config differ in the number of layers")
+		return nil, nil, errors.New("its manifest and its config differ in the number of layers")
 	}
 	img.Config, img.Health = config.Config.ImageConfig, config.health()
-	for i, layer := range files[1:] {
-		if err := verifyPlain(from, path.Join(dir, layer), config.RootFS.DiffIDs[i]); err != nil {
+	return files[1:], config.RootFS.DiffIDs, nil
+}
+
+func (u *unpacker) saved(from fs.FS, dir, reference string, img *Image) error {
+	layers, digests, err := chooseSaved(from, dir, reference, img)
+	if err != nil {
+		return err
+	}
+	for i, layer := range layers {
+		if err := verifyPlain(from, path.Join(dir, layer), digests[i]); err != nil {
 			return fmt.Errorf("layer %.100s: %w", layer, err)
 		}
 		if err := u.archive(from, path.Join(dir, layer), nil); err != nil {

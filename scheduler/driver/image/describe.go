@@ -1,0 +1,90 @@
+package image
+
+import (
+	"archive/tar"
+	"bufio"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"regexp"
+
+	"missingos/scheduler/jobspec"
+)
+
+// Describe returns the settings of the image that [Store.Get] would give, without unpacking it. Its Root is empty.
+func Describe(from fs.FS, name string) (*Image, error) {
+	name, reference := jobspec.SplitImage(name, func(name string) bool {
+		_, err := fs.Stat(from, name)
+		return !errors.Is(err, fs.ErrNotExist)
+	})
+	info, err := fs.Stat(from, name)
+	if err != nil {
+		return nil, err
+	}
+	if !info.Mode().IsRegular() {
+		return describeDir(from, name, reference)
+	}
+	dir, err := os.MkdirTemp("", "dc-image-")
+	if err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(dir)
+	if err := extractMetadata(from, name, dir); err != nil {
+		return nil, err
+	}
+	return describeDir(os.DirFS(dir), ".", reference)
+}
+
+func describeDir(from fs.FS, dir, reference string) (*Image, error) {
+	img := &Image{}
+	switch {
+	case isLayout(from, dir):
+		c, err := choose(from, dir, reference)
+		if err != nil {
+			return nil, err
+		}
+		img.Config, img.Health = c.config, c.health
+	case len(savedImages(from, dir)) > 0:
+		_, _, err := chooseSaved(from, dir, reference, img)
+		return img, err
+	}
+	return img, nil
+}
+
+// rootEntry matches the names that show an archive to be of a root directory, which has no settings.
+var rootEntry = regexp.MustCompile(`^(bin|etc|lib|usr|var)(/|$)`)
+
+// extractMetadata writes the files of an archive that are small enough to be a manifest or a config to dir.
+func extractMetadata(from fs.FS, name, dir string) error {
+	f, err := from.Open(name)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	plain, err := decompress(bufio.NewReader(f))
+	if err != nil {
+		return err
+	}
+	defer plain.Close()
+	entries := tar.NewReader(plain)
+	for extracted := 0; extracted < maxManifests; {
+		h, err := entries.Next()
+		if err == io.EOF || err == nil && rootEntry.MatchString(path.Clean(h.Name)) {
+			break
+		} else if err != nil {
+			return err
+		}
+		if h.Typeflag != tar.TypeReg || h.Size > maxJSONBytes {
+			continue
+		}
+		to := path.Join(dir, path.Clean("/"+h.Name))
+		text, err := io.ReadAll(entries)
+		if err := errors.Join(err, os.MkdirAll(path.Dir(to), 0o700), os.WriteFile(to, text, 0o600)); err != nil {
+			return err
+		}
+		extracted++
+	}
+	return nil
+}
