@@ -18,6 +18,12 @@ import (
 // one message with dc.MaxNodeTasks such jobs.
 const MaxPeersBytes = 32 * dc.KiB
 
+// MaxDockerConnect is dc.MaxConnect for a spec with docker, which names all services of its Compose file.
+const MaxDockerConnect = 128
+
+var errTooManyPeers = fmt.Errorf("more than %d (MaxConnect), or %d with docker (MaxDockerConnect)",
+	dc.MaxConnect, MaxDockerConnect)
+
 var checkOwner = matching(`^[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}$`, "the name of a user, or a uid")
 
 func (s *Spec) network() value {
@@ -33,8 +39,8 @@ func (s *Spec) network() value {
 func peers(p *[]string, key func(item string) string) value {
 	return list(listForm, p, func(v string) (string, error) {
 		switch owner, _, owned := strings.Cut(v, "/"); {
-		case len(*p) == dc.MaxConnect:
-			return v, fmt.Errorf("more than %d (MaxConnect)", dc.MaxConnect)
+		case len(*p) == MaxDockerConnect:
+			return v, errTooManyPeers
 		case slices.ContainsFunc(*p, func(other string) bool { return key(other) == key(v) }):
 			return v, fmt.Errorf("%s is given twice", key(v))
 		case owned:
@@ -102,6 +108,10 @@ func (s *Spec) reachable() value {
 func (p *parser) checkNetwork() error {
 	s := p.spec
 	switch {
+	case !s.Docker.Enabled && len(s.Connect) > dc.MaxConnect:
+		return refuse(p.seen["connect"], "connect: %v", errTooManyPeers)
+	case !s.Docker.Enabled && len(s.Accept) > dc.MaxConnect:
+		return refuse(p.seen["accept"], "accept: %v", errTooManyPeers)
 	case s.Private && s.Host:
 		return refuse(p.seen["network"], "a private network needs a sandbox: leave out host")
 	case !s.Private && len(s.Connect) > 0:
