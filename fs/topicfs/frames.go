@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"os"
 	"time"
 
 	"missingos/fs/synth"
@@ -94,7 +95,7 @@ func (w *frameWriter) Write(ctx context.Context, data []byte, off int64) (int, e
 	}
 	w.due, w.flushed, w.fence = time.Time{}, false, dc.FenceOf(ctx)
 	w.sawNewline = w.sawNewline || bytes.IndexByte(data, '\n') >= 0
-	rule := w.ruleAfter(len(data))
+	rule := w.ruleAfter(len(data), os.Getpagesize())
 	n, err := w.write(ctx, data, rule == endsWithWrite)
 	if err == nil {
 		w.closes.Wrote(ctx, off+int64(n))

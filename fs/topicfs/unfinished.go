@@ -9,13 +9,8 @@ import (
 	"missingos/srv/dc/message"
 )
 
-const (
-	// pageBytes divides the buffer sizes of stdio, cat and cp: a write of whole pages is a part of something longer.
-	pageBytes = 4096
-	// kernelCutBytes is the least that the kernel sends of a write which it splits. It sends 256 pages of the writer's
-	// memory at a time, and the first of them need not be full.
-	kernelCutBytes = dc.MiB - pageBytes + 1
-)
+// pageBytes divides the buffer sizes of stdio, cat and cp: a write of whole pages is a part of something longer.
+const pageBytes = 4096
 
 // A lineRule says what ends a line that has no newline yet. The last close always does.
 type lineRule int
@@ -35,7 +30,10 @@ func logRule(f message.Framing, hold bool) lineRule {
 }
 
 // ruleAfter is the rule for the unfinished line of a write of so many bytes.
-func (w *frameWriter) ruleAfter(size int) lineRule {
+func (w *frameWriter) ruleAfter(size, kernelPageBytes int) lineRule {
+	// This is the least that the kernel sends of a write which it splits. It sends as many pages of the writer's memory
+	// as make 1 MiB, and the first of them need not be full.
+	kernelCutBytes := dc.MiB - kernelPageBytes + 1
 	switch {
 	case (w.short+size)%pageBytes == 0: // a slow program may take any time to fill its buffer again
 		return endsWithClose
