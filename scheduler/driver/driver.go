@@ -16,6 +16,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -91,6 +92,7 @@ type Driver struct {
 	mapsRanges        atomic.Bool // the kernel and the shim can
 	ranges            idRanges
 	disks             volumeDisks
+	trial             runtimeTrial
 
 	mu     sync.Mutex
 	live   map[string]*Process
@@ -140,6 +142,12 @@ func New(cfg Config) (_ *Driver, err error) {
 	if d.sandbox = !cfg.NoSandbox && canIsolate(); d.sandbox && cfg.Data != nil {
 		d.runtime = d.findRuntime()
 	}
+	if d.runtime != nil {
+		d.setUpAppArmor()
+	}
+	if cfg.Cgroup == "" {
+		d.trial.due = time.Now().Add(trialDelay)
+	}
 	cfg.Log.Info("tasks can run", "sandbox", d.sandbox, "images", d.runtime != nil, "cgroups", len(d.group.dirs()) > 0,
 		"limits", len(d.MissingControllers()) == 0)
 	d.disks.Set = d.newDiskSet()
@@ -172,14 +180,16 @@ func (d *Driver) Boot() string { return d.boot }
 
 // Labels say what it can run.
 func (d *Driver) Labels() map[string]string {
+	images := d.runtime != nil && d.runtimeFault() == ""
 	return map[string]string{
-		jobspec.SandboxLabel: strconv.FormatBool(d.sandbox), jobspec.ImagesLabel: strconv.FormatBool(d.runtime != nil),
+		jobspec.SandboxLabel: strconv.FormatBool(d.sandbox), jobspec.ImagesLabel: strconv.FormatBool(images),
 		jobspec.DisksLabel: strconv.FormatBool(d.WhyNoDisks() == ""),
 	}
 }
 
 // Close leaves tasks running for the next daemon, but for those that hold locks. Nothing is to be started beside or after it.
 func (d *Driver) Close() {
+	d.trial.close()
 	close(d.closing)
 	for _, p := range d.processes() {
 		p.checkMemory()
