@@ -53,6 +53,9 @@ func TestEachFaultOfAMachineIsNamedWithItsNodes(t *testing.T) {
 		"warning volumes [n2 n3] volumes cannot be disks, because mke2fs is missing": func(f facts) {
 			f.NoDisks = "mke2fs is missing; install it"
 		},
+		"warning images [n2 n3] images cannot run, because there is no runtime": func(f facts) {
+			f.NoImages = "there is no runtime; install one"
+		},
 		"warning fuse [n2 n3] a timeout": func(f facts) { f.FuseTimeout = "a timeout; unset it" },
 		"warning updatedb [n2 n3] updatedb lists all of the cluster's files every day": func(f facts) {
 			f.Indexed = true

@@ -27,6 +27,7 @@ func Machine(dir string) *doctorpb.Facts {
 	if unix.Uname(&name) == nil {
 		facts.Kernel = unix.ByteSliceToString(name.Release[:])
 	}
+	facts.KernelGaps = probeFeatures(facts.Kernel).gaps()
 	if err := fusecheck.Check(); err != nil {
 		facts.FuseProblem = err.Error()
 	}

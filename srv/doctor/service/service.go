@@ -13,6 +13,7 @@ import (
 
 	"missingos/fs/metricsfs"
 	"missingos/scheduler/driver"
+	"missingos/scheduler/driver/network"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/doctor"
@@ -109,16 +110,22 @@ func (s *Service) Examine(ctx context.Context, req *doctorpb.ExamineRequest) (*d
 	}
 	var facts *doctorpb.Facts
 	var ports portResults
+	var noImages string
+	var sandboxGaps []string
 	var measuring sync.WaitGroup
 	members := env.Directory.Members()
 	measuring.Go(func() { facts = doctor.Machine(env.Dir) })
 	measuring.Go(func() { ports = s.tryPorts(ctx, choosePeers(members, env.Node, maxPortPeers)) })
+	if s.Tasks != nil && s.Tasks.Sandboxes() {
+		measuring.Go(func() { noImages, sandboxGaps = s.trySandboxes(ctx) })
+	}
 	peers := choosePeers(members, env.Node, maxPeers)
 	_, missing := tree.Gather[dcpb.ClockReply](dc.WithPrincipal(ctx, dc.System(env.Node)), env.Fanout, tree.Call{
 		Method: dcpb.Clock_Wall_FullMethodName, Request: &dcpb.ClockRequest{}, Nodes: peers, Timeout: peerTimeout,
 	})
 
 	measuring.Wait()
+	facts.NoImages, facts.KernelGaps = noImages, append(facts.KernelGaps, sandboxGaps...)
 	facts.PortsTried, facts.PortsBlocked = ports.tried, ports.blocked
 	facts.Node, facts.Peers, facts.ClockAheadMs = env.Name, uint32(len(peers)), env.ClockOffset().Milliseconds()
 	facts.Disk.ReserveBytes, facts.MissingControllers = env.Disk().Reserve, nil
@@ -139,6 +146,30 @@ func (s *Service) Examine(ctx context.Context, req *doctorpb.ExamineRequest) (*d
 			&doctorpb.Unreachable{Node: m.Node.Name, Address: m.Node.Address, Reason: m.Err.Error()})
 	}
 	return facts, nil
+}
+
+// trySandboxes tells why images cannot run, and what the kernel lacks for users and networks. It leaves out what it has
+// not found within peerTimeout, since the kernel may first have to load modules.
+func (s *Service) trySandboxes(ctx context.Context) (noImages string, gaps []string) {
+	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
+	defer cancel()
+	probed := make(chan []string, 1)
+	go func() {
+		gaps := s.Tasks.KernelGaps()
+		if err := network.Probe(); err != nil {
+			gaps = append(gaps, "a private network cannot be made: "+err.Error()+
+				"; install the modules veth, nf_tables and af_packet")
+		}
+		probed <- gaps
+	}()
+	var trial sync.WaitGroup
+	trial.Go(func() { noImages = s.Tasks.WhyNoImages(ctx) })
+	select {
+	case gaps = <-probed:
+	case <-ctx.Done():
+	}
+	trial.Wait()
+	return noImages, gaps
 }
 
 // choosePeers returns the other members or, if they are too many, some at even distances from self. Every member is
