@@ -1,16 +1,53 @@
 package datafs
 
 import (
+	"context"
 	"slices"
+	"strconv"
+	"strings"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"missingos/fs/synth"
+	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
 // This file converts between a file.ImageOwner and the host's ids of a task that has a range of them
 // (docs/design/containment.md#the-users-of-an-image).
+
+// imageOwnerXattr takes UID:GID, and records them for a file from outside an image. It can only be set.
+const imageOwnerXattr = "system.dc.image-owner"
+
+func (f *FS) setImageOwner(ctx context.Context, ino file.Ino, value string) error {
+	const op = "setxattr"
+	if f.door.Guest().HasRange() { // the kernel has not checked that this user of the image may chown
+		return dc.Errorf(dc.NotOwner, op, imageOwnerXattr, "in an image, use chown")
+	}
+	user, group, both := strings.Cut(value, ":")
+	uid, isUID := parseRecordedID(user)
+	gid, isGID := parseRecordedID(group)
+	if !both || !isUID || !isGID {
+		return dc.Errorf(dc.Invalid, op, imageOwnerXattr, "%.40q is not UID:GID", value)
+	}
+	if err := f.cfg.Formats.Check(dc.Format013); err != nil {
+		return err
+	}
+	a, err := f.cfg.Service.SetAttr(ctx, ino, file.SetAttr{ImageUID: &uid, ImageGID: &gid})
+	if err == nil {
+		f.changed(ctx, a)
+	}
+	return err
+}
+
+// parseRecordedID takes an empty text for the user or group that a task starts as.
+func parseRecordedID(text string) (uint32, bool) {
+	if text == "" {
+		return 0, true
+	}
+	id, err := strconv.ParseUint(text, 10, 32)
+	return uint32(min(id, dc.LastImageID)) + 1, err == nil
+}
 
 // showImageOwner gives a file of the task's own user the ids that are recorded for it.
 func showImageOwner(g *synth.Guest, out *fuse.Attr, a *file.Attr) {

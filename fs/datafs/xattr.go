@@ -114,6 +114,9 @@ func (f *FS) SetXAttr(cancel <-chan struct{}, in *fuse.SetXAttrIn, name string, 
 	if err := f.keepOrder(ctx, nil); err != nil {
 		return f.status(ctx, err)
 	}
+	if name == imageOwnerXattr {
+		return f.status(ctx, f.setImageOwner(ctx, file.Ino(in.NodeId), string(value)))
+	}
 	if name == capabilities {
 		return f.status(ctx, f.setCapabilities(ctx, file.Ino(in.NodeId), value, in.Flags))
 	}
