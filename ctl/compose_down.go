@@ -16,7 +16,18 @@ func composeDown(ctx context.Context, c composeCall) error {
 	if len(c.args) > 0 {
 		return usagef("compose down takes no arguments; stop one service with `dcctl job stop PROJECT-SERVICE`")
 	}
-	p, err := c.project(ctx)
+	// With a name, the file is needed only to tell which volumes to delete.
+	file, _, err := compose.Load(ctx, c.source)
+	name := c.source.Name
+	switch {
+	case err == nil:
+		name = file.Name
+	case name == "":
+		return fmt.Errorf("%w\nThis command needs only the project's name, which -p gives", err)
+	case c.volumes && !errors.Is(err, compose.ErrNoFile):
+		return fmt.Errorf("%w\nThe file says which volumes to delete; to delete all, run this where there is none", err)
+	}
+	p, err := openComposeProject(c.Env, name)
 	if err != nil {
 		return err
 	}
@@ -29,17 +40,21 @@ func composeDown(ctx context.Context, c composeCall) error {
 		return err
 	}
 	defer unlock()
-	if !slices.Contains(c.source.Files, "-") { // standard input has been read
-		if project, _, err := compose.Load(ctx, c.source); err == nil {
-			p.store.Disown(project)
-		}
+	if file != nil {
+		p.store.Disown(file)
 	}
 	removed := &table{columns: []string{"removed", "name"}}
-	err = p.remove(ctx, c.volumes, removed)
+	if err = p.remove(ctx, removed); err == nil && c.volumes {
+		deleted, kept := p.store.Deletable(file, c.removeOrphans)
+		for _, source := range kept {
+			c.warn(source + " was not deleted, because no enabled service of the file has it")
+		}
+		err = p.removeVolumes(deleted, kept, removed)
+	}
 	return errors.Join(err, p.store.Save(), removed.print(c.Stdout, c.JSON))
 }
 
-func (p *composeProject) remove(ctx context.Context, volumes bool, removed *table) error {
+func (p *composeProject) remove(ctx context.Context, removed *table) error {
 	jobs, err := p.jobsOf(nil)
 	if err == nil {
 		err = p.removeJobs(ctx, jobs, removed)
@@ -54,10 +69,12 @@ func (p *composeProject) remove(ctx context.Context, volumes bool, removed *tabl
 			return err
 		}
 	}
-	if p.store.Secrets = nil; !volumes {
-		return nil
-	}
-	for _, source := range append(slices.Clone(p.store.Volumes), p.store.AnonymousVolumes()) {
+	p.store.Secrets = nil
+	return nil
+}
+
+func (p *composeProject) removeVolumes(deleted, kept []string, removed *table) error {
+	for _, source := range deleted {
 		if _, err := os.Lstat(p.store.Local(source)); errors.Is(err, os.ErrNotExist) {
 			continue
 		}
@@ -67,7 +84,10 @@ func (p *composeProject) remove(ctx context.Context, volumes bool, removed *tabl
 		delete(p.store.Disks.SizeMiB, source)
 		removed.rows = append(removed.rows, []string{"volume", source})
 	}
-	p.store.Services, p.store.Volumes = nil, nil
+	p.store.Volumes = slices.DeleteFunc(p.store.Volumes, func(v string) bool { return !slices.Contains(kept, v) })
+	if len(kept) == 0 {
+		p.store.Services = nil
+	}
 	return nil
 }
 

@@ -45,6 +45,11 @@ func (s *Service) UseImage(reference string, volumes map[string]struct{}) (warni
 			s.addAnonymous(r, target, volume{})
 		}
 	}
+	for _, target := range slices.Sorted(maps.Keys(s.anonymous)) {
+		if _, mounted := s.spec.Volumes[target]; !mounted {
+			r.warn("volumes", leftBehind, s.anonymous[target])
+		}
+	}
 	return warnings
 }
 

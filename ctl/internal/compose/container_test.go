@@ -76,7 +76,7 @@ func TestAnonymousVolumesOutliveTheirTask(t *testing.T) {
 }
 
 func TestManyServicesWithLongNames(t *testing.T) {
-	const services = 64
+	const services = 80
 	text := "services:\n  odd_: {image: a}\n"
 	for i := range services - 1 {
 		text += fmt.Sprintf("  %s%d: {image: a}\n", strings.Repeat("x", 60), i)

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"missingos/scheduler/jobspec"
 )
@@ -24,6 +25,10 @@ const maxConflicts = 10
 type file struct {
 	Mode    fs.FileMode `json:"mode"`
 	Content string      `json:"content"` // a digest, the target of a link, or "/" for a directory
+
+	// Release 0.13 did not record these.
+	Owner      string `json:"owner,omitempty"`       // UID:GID
+	ModifiedNs int64  `json:"modified_ns,omitempty"` // of a regular file
 }
 
 // describe reads the file at a path, whose type is in info.
@@ -31,6 +36,7 @@ func describe(path string, info fs.FileInfo) (f file, err error) {
 	switch f.Mode = info.Mode() & (fs.ModeType | fs.ModePerm); f.Mode.Type() {
 	case fs.ModeDir:
 		f.Content = "/"
+		f.Mode |= info.Mode() & (fs.ModeSetgid | fs.ModeSticky)
 	case fs.ModeSymlink:
 		f.Content, err = os.Readlink(path)
 	case 0:
@@ -60,6 +66,9 @@ type fileChange struct {
 	path, source string
 	inline       string // the content, if there is no source
 	replaces     file   // the store's, when the change was planned
+	noteOnly     bool   // the store's stays as it is
+	imageOwner   string // see [Changes.imageOwner]
+	before014    bool
 }
 
 // A fileScan collects the files of this machine that an app mounts.
@@ -67,9 +76,14 @@ type fileScan struct {
 	store *Store
 	local map[string]fileChange // by path in the store
 	roots []upload              // whose source exists
+
+	trusted bool            // see App.TrustFiles
+	written map[string]bool // results of hasWrites
 }
 
-func newFileScan(s *Store) *fileScan { return &fileScan{store: s, local: map[string]fileChange{}} }
+func newFileScan(s *Store, trusted bool) *fileScan {
+	return &fileScan{store: s, local: map[string]fileChange{}, trusted: trusted, written: map[string]bool{}}
+}
 
 // add reads an upload, and writes a description of its files to inputs. A missing source leaves the store's copy as it
 // is: it may be a database that a fresh checkout lacks. Without a copy, the task's node makes an empty directory.
@@ -78,19 +92,23 @@ func (s *fileScan) add(u upload, inputs io.Writer) error {
 		s.local[c.path] = c
 		fmt.Fprintf(inputs, "%q %v %q\n", c.path, c.Mode, c.Content)
 	}
-	if u.writable {
-		s.store.Written = appendNew(s.store.Written, u.path)
+	if err := s.checkComplete(u); err != nil {
+		return err
 	}
 	if u.source == "" {
 		digest, err := digestOf(strings.NewReader(u.content))
-		note(fileChange{file: file{0o644, digest}, path: u.path, inline: u.content})
+		note(fileChange{file: file{Mode: 0o644, Content: digest}, path: u.Path, inline: u.content})
 		return err
 	}
 	root, err := filepath.EvalSymlinks(u.source)
-	if errors.Is(err, fs.ErrNotExist) {
+	if errors.Is(err, fs.ErrNotExist) && (!u.required || exists(filepath.Join(s.store.dir, u.Path))) {
 		return nil
 	} else if err != nil {
 		return err
+	}
+	if !hasEntries(root) && hasEntries(filepath.Join(s.store.dir, u.Path)) &&
+		s.store.originOf(u.Path) != onThisMachine(root) { // another checkout has only the directory
+		return nil
 	}
 	s.roots = append(s.roots, u)
 	return filepath.Walk(root, func(source string, info fs.FileInfo, err error) error {
@@ -98,8 +116,12 @@ func (s *fileScan) add(u upload, inputs io.Writer) error {
 			return err
 		}
 		f, err := describe(source, info)
+		f.Owner = ownerOf(info)
+		if f.Mode.IsRegular() {
+			f.ModifiedNs = info.ModTime().UnixNano()
+		}
 		if f.Content != "" { // sockets and devices are left out
-			note(fileChange{file: f, path: path.Join(u.path, strings.TrimPrefix(source, root)), source: source})
+			note(fileChange{file: f, path: path.Join(u.Path, strings.TrimPrefix(source, root)), source: source})
 		}
 		return err
 	})
@@ -108,9 +130,12 @@ func (s *fileScan) add(u upload, inputs io.Writer) error {
 // changes compares three versions of each file: this machine's, the one that was last copied, and the store's. What
 // has changed only in the store stays, and what has changed in both places is a conflict.
 func (s *fileScan) changes() (changes []fileChange, conflicts []string) {
-	for _, u := range s.roots { // a copy that was removed as a whole is made again
-		if _, err := os.Lstat(filepath.Join(s.store.dir, u.path)); errors.Is(err, fs.ErrNotExist) {
-			maps.DeleteFunc(s.store.Files, func(name string, _ file) bool { return jobspec.Within(name, u.path) })
+	for _, u := range s.roots { // a copy that was removed as a whole is made again, unless a service has removed it
+		inData := slices.ContainsFunc(s.store.Written, func(dir string) bool {
+			return dir != u.Path && jobspec.Within(u.Path, dir) && exists(filepath.Join(s.store.dir, dir))
+		})
+		if !exists(filepath.Join(s.store.dir, u.Path)) && !inData {
+			maps.DeleteFunc(s.store.Files, func(name string, _ file) bool { return jobspec.Within(name, u.Path) })
 		}
 	}
 	for _, name := range slices.Backward(slices.Sorted(maps.Keys(s.store.Files))) {
@@ -122,30 +147,52 @@ func (s *fileScan) changes() (changes []fileChange, conflicts []string) {
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.local)) {
-		c, copied := s.local[name], s.store.Files[name]
-		if c.file == copied {
+		c := s.local[name]
+		if c.file == s.store.Files[name] {
 			continue
 		}
-		switch stored, err := s.store.describe(name); {
-		case err == nil && (stored == file{} || stored.sameContent(copied) || stored.sameContent(c.file)):
-			c.replaces = stored
+		if err := s.plan(&c); err == nil {
 			changes = append(changes, c)
-		case len(conflicts) == maxConflicts:
-		case err != nil:
-			conflicts = append(conflicts, fmt.Sprintf("%s has changed, and its copy cannot be read: %v", c.source, err))
-		default:
-			conflicts = append(conflicts, fmt.Sprintf("%s has changed, and so has its copy %s; make them equal, or "+
-				"remove one", c.source, filepath.Join(s.store.dir, name)))
+		} else if len(conflicts) < maxConflicts {
+			conflicts = append(conflicts, err.Error())
 		}
 	}
 	return changes, conflicts
+}
+
+// plan decides what to do about a file that differs from the one that was last copied.
+func (s *fileScan) plan(c *fileChange) (err error) {
+	copied, at := s.store.Files[c.path], filepath.Join(s.store.dir, c.path)
+	edited := !c.sameContent(copied)
+	if !edited && c.Mode == copied.Mode && (c.Owner == copied.Owner || copied.Owner == "") {
+		c.noteOnly = true
+		return nil
+	}
+	c.replaces, err = s.store.describe(c.path)
+	switch stored := c.replaces; {
+	case err != nil:
+		return fmt.Errorf("%s has changed, and its copy cannot be read: %v", c.source, err)
+	case stored.sameContent(c.file):
+		c.noteOnly = s.keepsMode(*c, copied)
+	case !edited:
+		c.noteOnly = true
+	case stored != file{} && !stored.sameContent(copied):
+		return fmt.Errorf("%s has changed, and so has its copy %s; make them equal, or remove one", c.source, at)
+	case s.whyStale(*c) != "":
+		return fmt.Errorf("%s may be outdated: %s, and services have written beside %s. Move the directory away on "+
+			"this machine, or add --trust-files to copy it", c.source, s.whyStale(*c), at)
+	}
+	return nil
 }
 
 // isObsolete tells whether a file that was copied has left a directory that services only read. Where a service
 // writes, the file may have become its data.
 func (s *fileScan) isObsolete(name string) bool {
 	_, kept := s.local[name]
-	return !kept && slices.ContainsFunc(s.roots, func(u upload) bool { return jobspec.Within(name, u.path) }) &&
+	kept = kept || slices.ContainsFunc(s.roots, func(u upload) bool {
+		return u.writable && jobspec.Within(name, u.Path)
+	})
+	return !kept && slices.ContainsFunc(s.roots, func(u upload) bool { return jobspec.Within(name, u.Path) }) &&
 		!slices.ContainsFunc(s.store.Written, func(dir string) bool { return jobspec.Within(name, dir) })
 }
 
@@ -162,6 +209,10 @@ func (s *Store) describe(name string) (file, error) {
 
 // apply works through os.Root, because a task may have replaced a directory of a copy with a symbolic link.
 func (c fileChange) apply(s *Store) error {
+	if c.noteOnly {
+		s.Files[c.path] = c.file
+		return nil
+	}
 	root, err := os.OpenRoot(s.dir)
 	if err != nil {
 		return err
@@ -181,7 +232,10 @@ func (c fileChange) apply(s *Store) error {
 		}
 		return nil
 	}
-	if err := c.write(root, now); err != nil {
+	if err = c.write(root, now); err == nil {
+		err = c.setOwner(root, s.Files[c.path])
+	}
+	if err != nil {
 		return fmt.Errorf("copy %s: %w", c.source, err)
 	}
 	s.Files[c.path] = c.file
@@ -189,7 +243,7 @@ func (c fileChange) apply(s *Store) error {
 }
 
 func (c fileChange) write(root *os.Root, old file) (err error) {
-	mode := c.Mode.Perm()
+	mode := c.Mode &^ fs.ModeType
 	if c.Mode.IsDir() {
 		mode |= 0o700 // so that its files can be copied
 	}
@@ -207,7 +261,7 @@ func (c fileChange) write(root *os.Root, old file) (err error) {
 	case err != nil:
 		return err
 	case c.Mode.IsDir():
-		return errors.Join(root.Mkdir(c.path, mode), root.Chmod(c.path, mode))
+		return errors.Join(root.Mkdir(c.path, mode.Perm()), root.Chmod(c.path, mode))
 	case !c.Mode.IsRegular():
 		return root.Symlink(c.Content, c.path)
 	case c.source == "":
@@ -218,5 +272,8 @@ func (c fileChange) write(root *os.Root, old file) (err error) {
 		return err
 	}
 	defer in.Close()
-	return replaceFile(root, c.path, c.Mode, in)
+	if err := replaceFile(root, c.path, c.Mode, in); err != nil {
+		return err
+	}
+	return root.Chtimes(c.path, time.Time{}, time.Unix(0, c.ModifiedNs))
 }

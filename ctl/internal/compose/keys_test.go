@@ -68,7 +68,8 @@ func TestNoKeyOfTheSchemaEscapesTheCheck(t *testing.T) {
 	}
 	all, fields := root.keys(&root, ""), fieldsOf(reflect.TypeFor[types.Project](), "")
 	sections := map[string]keySet{
-		"services": serviceKeys, "volumes": volumeKeys, "networks": networkKeys, "secrets": fileKeys, "configs": fileKeys,
+		"services": serviceKeys, "volumes": volumeKeys, "networks": networkKeys,
+		"secrets": fileKeys, "configs": fileKeys,
 	}
 	if !slices.Contains(all, "services.*.depends_on.*.restart") {
 		t.Fatalf("the schema was not read: %q", all)

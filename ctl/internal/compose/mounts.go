@@ -27,10 +27,13 @@ type Volume struct {
 
 // An upload is a file or a directory that is copied to the project's directory before a service starts.
 type upload struct {
-	path     string // relative to the project's directory
+	place
+	target   string
 	source   string // on this machine; empty for content
 	content  string
 	writable bool
+	isFile   bool
+	required bool // create_host_path is false
 }
 
 // A secret is a value that is written to /dc/auth/secrets before a service starts.
@@ -50,7 +53,7 @@ func (t *translation) setMounts(r report, s *Service, c *types.ServiceConfig) {
 		case v.Type == types.VolumeTypeTmpfs:
 			s.addTmpfs(v.Target, tmpfsOptions(v))
 		case v.Type == types.VolumeTypeBind:
-			t.bind(r, s, v.Source, v.Target, v.ReadOnly)
+			t.bind(r, s, v)
 		case v.Type != types.VolumeTypeVolume:
 			r.refuse("volumes", "%s: the type %s is not supported; use volume, bind or tmpfs", v.Target, v.Type)
 		case v.Source == "":
@@ -75,36 +78,42 @@ func (t *translation) setMounts(r report, s *Service, c *types.ServiceConfig) {
 }
 
 // bind mounts a path of this machine: itself if it is in /dc/data, and otherwise a copy.
-func (t *translation) bind(r report, s *Service, source, target string, readOnly bool) {
-	source = filepath.Clean(source)
+func (t *translation) bind(r report, s *Service, v types.ServiceVolumeConfig) {
+	source, target, readOnly := filepath.Clean(v.Source), v.Target, v.ReadOnly
+	required := v.Bind != nil && !bool(v.Bind.CreateHostPath)
 	if inData, ok := t.cluster.InData(source); ok {
 		s.spec.Volumes[target] = volume{Source: inData, ReadOnly: readOnly, NoCopy: !readOnly}
+		if required {
+			r.warn("volumes.bind.create_host_path", "has no effect: a missing path in /dc/data is created")
+		}
 		return
 	}
-	u := upload{source: source, writable: !readOnly}
 	info, err := os.Stat(source)
+	u := upload{source: source, writable: !readOnly, isFile: err == nil && !info.IsDir(), required: required}
 	inSystem := slices.ContainsFunc(systemDirs, func(dir string) bool { return jobspec.Overlap(source, dir) })
 	switch beside, _ := filepath.Rel(t.project.WorkingDir, source); {
 	case err == nil && !info.IsDir() && !info.Mode().IsRegular():
 		r.refuse("volumes", "%s: %s", source, noDevices)
 	case filepath.IsLocal(beside):
-		u.path = path.Join("files", beside)
+		u.Path = path.Join("files", beside)
 	case source == "/" || inSystem && !(readOnly && err == nil && info.Mode().IsRegular()):
 		r.refuse("volumes", "%s belongs to one machine, and a task may run on any; "+
 			"use a named volume, or a path beside the Compose file", source)
 	case !inSystem && strings.Count(beside, "..") == 1: // the parent and its files move with the project
-		u.path = path.Join("parent", strings.TrimPrefix(beside, ".."))
+		u.Path = path.Join("parent", strings.TrimPrefix(beside, ".."))
 	default:
-		u.path = path.Join("host", source)
+		u.Path = path.Join("host", source)
 	}
-	if u.path != "" {
+	if u.Path != "" {
+		u.Name, u.Origin = u.Path, realPath(source)
 		s.addUpload(target, u)
 	}
 }
 
 func (s *Service) addUpload(target string, u upload) {
+	u.target = target
 	s.uploads = append(s.uploads, u)
-	s.spec.Volumes[target] = volume{Source: path.Join(s.dir, u.path), ReadOnly: !u.writable, NoCopy: u.writable}
+	s.spec.Volumes[target] = volume{Source: path.Join(s.dir, u.Path), ReadOnly: !u.writable, NoCopy: u.writable}
 }
 
 func (t *translation) addConfig(r report, s *Service, use types.ServiceConfigObjConfig) {
@@ -114,11 +123,12 @@ func (t *translation) addConfig(r report, s *Service, use types.ServiceConfigObj
 	case bool(c.External):
 		r.refuse("configs", "%s is external; give it a file or content", use.Source)
 	case c.File == "":
-		s.addUpload(target, upload{path: path.Join("configs", url.QueryEscape(use.Source)), content: c.Content})
+		at := place{Path: path.Join("configs", url.QueryEscape(use.Source))}
+		s.addUpload(target, upload{place: at, content: c.Content})
 	case err != nil:
 		r.refuse("configs", "%s: %v", use.Source, err)
 	default:
-		t.bind(r, s, c.File, target, true)
+		t.bind(r, s, types.ServiceVolumeConfig{Source: c.File, Target: target, ReadOnly: true})
 	}
 }
 
@@ -173,34 +183,36 @@ func (v *Volume) setExtension(r report, extensions types.Extensions) {
 }
 
 // chooseExclusive makes a directory exclusive if one task in the whole project writes to it.
-func (t *translation) chooseExclusive() {
+func (a *App) chooseExclusive() {
 	var written []string
-	for _, v := range t.Volumes {
+	for _, v := range a.Volumes {
 		if v.shared {
 			written = append(written, v.Source)
 		}
 	}
-	for _, s := range t.Services {
+	for _, s := range a.Services {
 		for _, v := range s.spec.Volumes {
 			if !v.ReadOnly {
 				written = append(written, v.Source)
 			}
 		}
 	}
-	for _, s := range t.Services {
+	for _, s := range a.Services {
 		for _, target := range slices.Sorted(maps.Keys(s.spec.Volumes)) {
 			v := s.spec.Volumes[target]
 			apart := func(source string) bool { return !jobspec.Overlap(source, v.Source) }
 			writers := len(slices.DeleteFunc(slices.Clone(written), apart))
 			switch {
-			case v.ReadOnly || v.Exclusive || writers > 1 || s.spec.Count != 1 || s.isFile(v):
+			case v.ReadOnly || strings.HasSuffix(v.Source, perTask):
+			case writers > 1 || s.spec.Count != 1 || s.isFile(v):
+				v.Exclusive = false
 			case s.surges():
-				t.report("services", s.Name).warn("volumes", "%s is not exclusive: with start-first, two tasks use it "+
-					"during an update", target)
+				report{"services." + s.Name, nil, &a.Warnings}.warn("volumes", "%s is not exclusive: with "+
+					"start-first, two tasks use it during an update", target)
 			default:
 				v.Exclusive = true
-				s.spec.Volumes[target] = v
 			}
+			s.spec.Volumes[target] = v
 		}
 	}
 }
@@ -208,8 +220,7 @@ func (t *translation) chooseExclusive() {
 // isFile tells whether a volume is the copy of a single file.
 func (s *Service) isFile(v volume) bool {
 	return slices.ContainsFunc(s.uploads, func(u upload) bool {
-		info, err := os.Stat(u.source)
-		return path.Join(s.dir, u.path) == v.Source && err == nil && !info.IsDir()
+		return u.isFile && path.Join(s.dir, u.Path) == v.Source
 	})
 }
 

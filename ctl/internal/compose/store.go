@@ -19,6 +19,7 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 
+	"missingos/scheduler/driver/image"
 	"missingos/srv/dc"
 )
 
@@ -30,6 +31,8 @@ type Store struct {
 	State
 	mount, dir string
 	uid        int
+	savedNs    int64                   // when the state was written
+	images     map[string]*image.Image // results of describeImage
 }
 
 // State is what `up` has made. It is written before the things that it lists, so that `down` finds all of them.
@@ -41,6 +44,13 @@ type State struct {
 	Written  []string        `json:"written"` // paths in the directory that a service has ever mounted for writing
 	Salt     string          `json:"salt"`    // of the digests of secrets
 	Disks    Disks           `json:"disks,omitzero"`
+
+	// Release 0.13 has none of these, and drops them when it saves the state.
+	Mounts     []mount           `json:"mounts,omitzero"`
+	From       string            `json:"from,omitempty"`       // HOST:PATH of the Compose file's directory
+	Origins    map[string]string `json:"origins,omitempty"`    // by path in the directory, the HOST:PATH of its files
+	Incomplete []string          `json:"incomplete,omitempty"` // paths whose first copy has begun and not ended
+	AsInDocker bool              `json:"as_in_docker,omitempty"`
 }
 
 // OpenStore returns the store of one of the caller's projects. It need not exist.
@@ -48,7 +58,7 @@ func OpenStore(mount string, uid int, project string) (*Store, error) {
 	if !filepath.IsLocal(project) || strings.ContainsAny(project, "/.") {
 		return nil, fmt.Errorf("%q is not the name of a project", project)
 	}
-	s := &Store{mount: mount, uid: uid}
+	s := &Store{mount: mount, uid: uid, images: map[string]*image.Image{}}
 	s.dir = s.Local(projectDir(uid, project))
 	if err := s.checkOwner(); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
@@ -91,14 +101,17 @@ func (s *Store) stateFile() string { return filepath.Join(s.dir, "state.json") }
 
 // Read loads the state, which is empty for a project that was never started.
 func (s *Store) Read() error {
-	s.State = State{Files: map[string]file{}, Salt: rand.Text()}
+	s.State = State{Files: map[string]file{}, Origins: map[string]string{}, Salt: rand.Text()}
 	text, err := os.ReadFile(s.stateFile())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	} else if err != nil {
 		return err
 	}
-	if err := json.Unmarshal(text, &s.State); err != nil || s.Files == nil {
+	if info, err := os.Stat(s.stateFile()); err == nil {
+		s.savedNs = info.ModTime().UnixNano()
+	}
+	if err := json.Unmarshal(text, &s.State); err != nil || s.Files == nil || s.Origins == nil {
 		return fmt.Errorf("%s is damaged; restore it from a snapshot, or remove it", s.stateFile())
 	}
 	return nil
@@ -154,10 +167,13 @@ func (s *Store) Disown(project *types.Project) {
 type Changes struct {
 	Warnings []string
 
-	disks   Disks
-	store   *Store
-	files   []fileChange
-	secrets map[string]secretValue // by name
+	app      *App
+	services []*Service // those that are to start
+	scan     *fileScan
+	disks    Disks
+	store    *Store
+	files    []fileChange
+	secrets  map[string]secretValue // by name
 }
 
 type secretValue struct {
@@ -170,8 +186,9 @@ type secretValue struct {
 // input gives [Refusals].
 func (s *Store) Prepare(app *App, services []*Service) (*Changes, error) {
 	s.Disown(app.project)
-	c := &Changes{store: s, secrets: map[string]secretValue{}}
-	files := newFileScan(s)
+	files := newFileScan(s, app.TrustFiles)
+	c := &Changes{app: app, services: services, scan: files, store: s, secrets: map[string]secretValue{}}
+	c.findEarlierData()
 	var refusals, warnings []string
 	for _, service := range services {
 		r := report{"services." + service.Name, &refusals, &warnings}
@@ -200,11 +217,43 @@ func (s *Store) Prepare(app *App, services []*Service) (*Changes, error) {
 		}
 	}
 	c.chooseDisks(app, &refusals)
+	c.reviewMounts(&refusals, &c.Warnings)
+	c.checkOtherProjects(&refusals)
 	var conflicts []string
 	if c.files, conflicts = files.changes(); len(refusals)+len(conflicts) > 0 {
 		return nil, Refusals(append(refusals, conflicts...))
 	}
+	c.warnOfSharing()
+	c.warnOfSecondCopies()
+	if app.before014 {
+		c.warnOfOwners()
+	}
 	return c, nil
+}
+
+// findEarlierData gives the services the copies and the anonymous volumes that they have had.
+func (c *Changes) findEarlierData() {
+	s := c.store
+	if !s.AsInDocker && !c.app.before014 && len(s.Services) > 0 {
+		c.Warnings = append(c.Warnings, firstUpAsInDocker)
+	}
+	s.AsInDocker = !c.app.before014
+	if s.Mounts == nil {
+		s.Mounts = s.mountsOf013(c.app.project.WorkingDir, c.app.binds())
+	}
+	s.Incomplete = slices.DeleteFunc(s.Incomplete, func(dir string) bool { return !exists(filepath.Join(s.dir, dir)) })
+	s.placeCopies(c.app)
+	for _, service := range c.services {
+		service.anonymous = map[string]string{}
+		for _, m := range s.Mounts {
+			if m.Service == service.Name && m.isAnonymous() && !m.Unused && s.hasData(m) {
+				service.anonymous[m.Target] = s.dirOf(m.Source)
+			}
+		}
+		if filepath.IsAbs(service.Image) {
+			c.useImageFile(service)
+		}
+	}
 }
 
 func appendNew(list []string, item string) []string {
@@ -250,20 +299,48 @@ func (c *Changes) CreateSecrets() error {
 	})
 }
 
-// Apply writes the secrets and copies the files. It calls progress before each file.
+// Apply writes the secrets and copies the files. It calls progress before each file. It gives [Refusals] if a volume
+// that an image declares would take the place of earlier data.
 func (c *Changes) Apply(progress func(done, total int) error) error {
-	c.store.Disks = c.disks // not before the cluster has accepted the specs
+	if err := c.remember(); err != nil {
+		return err
+	}
 	// All are written, since a restore of the cluster may have lost their values.
 	if err := c.writeSecrets(func(string) bool { return true }); err != nil {
 		return err
 	}
+	c.findImageUsers()
+	binds := c.app.binds()
 	var err error
 	for i := 0; i < len(c.files) && err == nil; i++ {
+		c.files[i].imageOwner, c.files[i].before014 = c.imageOwner(c.files[i], binds), c.app.before014
 		if err = progress(i, len(c.files)); err == nil {
 			err = c.files[i].apply(c.store)
 		}
 	}
+	if err == nil {
+		scanned := func(dir string) bool { return c.scan.local[dir].path != "" }
+		c.store.Incomplete = slices.DeleteFunc(c.store.Incomplete, scanned)
+	}
 	return errors.Join(err, c.store.Save())
+}
+
+// remember puts into the state what must not be there before the cluster has accepted the specs.
+func (c *Changes) remember() error {
+	s := c.store
+	var refusals, repeated []string
+	mounts := c.reviewMounts(&refusals, &repeated)
+	if len(refusals) > 0 {
+		return Refusals(refusals)
+	}
+	s.Disks, s.Mounts, s.From = c.disks, mounts, onThisMachine(realPath(c.app.project.WorkingDir))
+	for _, m := range mountsOf(c.services) {
+		if m.Path != "" && !m.readOnly {
+			s.Written = appendNew(s.Written, m.Path)
+		}
+	}
+	c.scan.noteOrigins(mountsOf(c.services))
+	return nil
 }
 
 func (c *Changes) writeSecrets(wanted func(name string) bool) error {

@@ -42,8 +42,11 @@ type App struct {
 	Defined  []string   // the names of all services, also those of other profiles
 	Warnings []string
 	Disks    *bool // set by the caller: whether new volumes are disks from now on; nil changes nothing
+	// TrustFiles is set by the caller: this machine's files are up to date, wherever earlier copies came from.
+	TrustFiles bool
 
-	project *types.Project // with what no service uses
+	before014 bool
+	project   *types.Project // with what no service uses
 }
 
 // A Service is one job.
@@ -63,6 +66,8 @@ type Service struct {
 
 	check      types.HealthCheckConfig // the file's
 	imageCheck jobspec.Check
+	imageUser  string            // empty if it is not known
+	anonymous  map[string]string // by target, the directories of earlier anonymous volumes that have files
 }
 
 // A Dependency is a service that must meet a condition before another starts.
@@ -126,7 +131,7 @@ func (t *translation) report(section, name string) report {
 // Translate compiles a project. Its error is [Refusals].
 func Translate(project *types.Project, cluster Cluster) (*App, error) {
 	t := &translation{cluster: cluster, project: project.WithoutUnnecessaryResources()}
-	t.App = App{Name: project.Name, project: project}
+	t.App = App{Name: project.Name, project: project, before014: cluster.Before014}
 	t.Defined = slices.Concat(project.ServiceNames(), project.DisabledServiceNames())
 	if len(project.Jobs) > 0 {
 		t.report("jobs", "").refuse("", "is not supported; write a spec of type batch or cron")
