@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"strings"
 
-	"missingos/scheduler/driver/shim"
+	"missingos/scheduler/driver/tools"
 )
 
 // wrappers are programs that run others, or that a script waits in. They are rarely the one to debug.
@@ -34,7 +34,7 @@ func (p *Process) debuggees() (all []debuggee) {
 			continue
 		}
 		program, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
-		if program == shim.InitPath {
+		if program == tools.Program {
 			continue
 		}
 		if program != ours && (err == nil || statusField(pid, "Threads") > "1") { // a main thread may end first

@@ -68,7 +68,6 @@ func (p *Process) bundle(ctx context.Context) error {
 	if len(p.Command) == 0 {
 		return fmt.Errorf("image %s names no command, and the spec does not either", t.Spec.Image)
 	}
-	p.addTools()
 	p.Runtime = d.runtime
 	if p.Image, err = filepath.Rel(p.dir, img.Root); err != nil {
 		return err

@@ -15,6 +15,7 @@ import (
 	"missingos/scheduler/driver/image"
 	"missingos/scheduler/driver/internal/mounter"
 	"missingos/scheduler/driver/shim"
+	"missingos/scheduler/driver/tools"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
 )
@@ -52,7 +53,7 @@ func (p *Process) prepareDocker(ctx context.Context, img *image.Image) error {
 	imageHasHome := slices.ContainsFunc(img.Config.Env, func(e string) bool { return strings.HasPrefix(e, "HOME=") })
 	p.Docker = &shim.Docker{
 		Hostname: t.Hostname(), Domainname: want.Domainname, Sysctls: want.Sysctls,
-		FixedHome: specHasHome || imageHasHome,
+		ReadOnly: want.ReadOnly, FixedHome: specHasHome || imageHasHome,
 	}
 	for _, h := range want.ExtraHosts {
 		if h.Address == jobspec.HostGateway {
@@ -66,7 +67,7 @@ func (p *Process) prepareDocker(ctx context.Context, img *image.Image) error {
 		}
 		p.Docker.ExtraHosts += h.Address + "\t" + h.Host + "\n"
 	}
-	p.ShmBytes, p.OwnProgram = cmp.Or(p.ShmBytes, dockerShmBytes), p.OwnProgram || want.Init
+	p.ShmBytes, p.OwnProgram = cmp.Or(p.ShmBytes, dockerShmBytes), true
 	return p.takeDockerAccount(img)
 }
 
@@ -111,7 +112,9 @@ func (p *Process) likeDocker(config *specs.Spec) {
 	linux.MaskedPaths = strings.Fields(`/proc/acpi /proc/asound /proc/kcore /proc/keys /proc/latency_stats
 		/proc/sched_debug /proc/scsi /proc/timer_list /proc/timer_stats /sys/devices/virtual/powercap /sys/firmware`)
 	config.Root.Readonly = want.ReadOnly
-	if want.Init {
+	if want.Attach { // that process is also an init
+		process.Args = tools.HoldCommand(process.Args)
+	} else if want.Init {
 		process.Args = shim.InitCommand(p.driver.cfg.Shim[1:], process.Args)
 	}
 	held := []string{"NET_BIND_SERVICE"}

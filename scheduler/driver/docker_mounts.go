@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/scheduler/driver/shim"
+	"missingos/scheduler/driver/tools"
 	"missingos/scheduler/jobspec"
 )
 
@@ -106,8 +107,7 @@ func (p *Process) providedMounts(plain []specs.Mount) []specs.Mount {
 		switch dir := m.Destination; {
 		case dir == "/tmp", dir == shim.SyslogPath, dir == shim.WorkPath && p.Script == nil:
 		case dir == shim.ProgramPath:
-			mounts = append(mounts, m)
-			m.Destination = shim.InitPath
+			m.Destination = tools.Program
 			mounts = append(mounts, m)
 		case !slices.ContainsFunc(mounts, func(other specs.Mount) bool { return other.Destination == dir }):
 			mounts = append(mounts, m)

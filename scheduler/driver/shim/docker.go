@@ -18,6 +18,7 @@ type Docker struct {
 	Hostname, Domainname string
 	ExtraHosts           string // lines for /etc/hosts
 	Sysctls              map[string]string
+	ReadOnly             bool // of the NameFiles
 	MountPoints          []MountPoint
 
 	// For a Session with a User.
@@ -60,9 +61,21 @@ func (s *shim) prepareDocker() error {
 		own := NameFilePath(name)
 		b.do("write", name, func() error { return os.WriteFile(own, []byte(text), 0o644) })
 		b.do("chown", name, func() error { return os.Chown(own, int(s.RootID), int(s.RootID)) })
+		if d.ReadOnly {
+			b.bind(own, own)
+			b.restrict(own, unix.MOUNT_ATTR_RDONLY)
+		}
 	}
+	b.restrict("/dev/shm", unix.MOUNT_ATTR_NOEXEC)
+	_ = os.Chown("/dev/mqueue", int(s.RootID), int(s.RootID)) // not every kernel has it
 	for _, m := range d.MountPoints {
 		b.do(fmt.Sprintf("chmod %o", m.Mode), m.Dir, func() error { return unix.Chmod(imageRoot+m.Dir, m.Mode) })
 	}
 	return b.err
+}
+
+func (b *builder) restrict(mount string, attribute uint64) {
+	b.do("restrict", mount, func() error {
+		return unix.MountSetattr(unix.AT_FDCWD, mount, 0, &unix.MountAttr{Attr_set: attribute})
+	})
 }

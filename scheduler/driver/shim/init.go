@@ -8,16 +8,15 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
-)
 
-// InitPath is where a container with `init: true` has the shim's program, as its process 1.
-const InitPath = "/dev/init"
+	"missingos/scheduler/driver/tools"
+)
 
 const initArgument = "init"
 
-// InitCommand runs a command below that process. own are the arguments that make the program a shim.
+// InitCommand is process 1 of a container with `init`. own are the arguments that make the program a shim.
 func InitCommand(own, command []string) []string {
-	return slices.Concat([]string{InitPath}, own, []string{"--"}, command, []string{initArgument})
+	return slices.Concat([]string{tools.Program}, own, []string{"--"}, command, []string{initArgument})
 }
 
 // runInit passes signals on to the command, reaps orphans, and returns the command's exit code.

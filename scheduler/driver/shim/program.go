@@ -6,12 +6,10 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
-
-	"missingos/scheduler/driver/tools"
 )
 
 // ProgramPath is where a sandbox with Brief.OwnProgram has the shim's program.
-const ProgramPath = tools.Program
+const ProgramPath = "/run/dc/dc-shim"
 
 // openPrograms opens the programs of the host, by their paths in the sandbox, before a mount can hide them.
 func (b *builder) openPrograms(s *shim) map[string]*os.File {

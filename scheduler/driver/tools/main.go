@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// Program is where a sandbox has dc-shim.
-const Program = "/run/dc/dc-shim"
+// Program is where a container has dc-shim. Images empty /run, or have a volume there.
+const Program = "/dev/dc-shim"
 
 // Argument, as the last on its command line, makes the shim's program one of the tools.
 const Argument = "tool"
