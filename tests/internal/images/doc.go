@@ -4,6 +4,7 @@
 //	base      BusyBox, gosu, and the users root and app (1000)
 //	postgres  with psql and pg_isready; it takes POSTGRES_PASSWORD, POSTGRES_PASSWORD_FILE, POSTGRES_USER, POSTGRES_DB,
 //	          POSTGRES_HOST_AUTH_METHOD, POSTGRES_INITDB_ARGS, PGDATA and /docker-entrypoint-initdb.d
+//	probe     runs tests/internal/probe; it must be built from within the module
 //	redis     with redis-cli
 //	nginx     it serves /usr/share/nginx/html on port 80, as /etc/nginx/conf.d/default.conf says
 //

@@ -19,7 +19,8 @@ type recipe struct {
 }
 
 var recipes = map[string]recipe{
-	"base": {nil, `{"Env":["PATH=/usr/local/bin:/usr/sbin:/usr/bin:/bin"],"Cmd":["sh"]}`},
+	"base":  {nil, `{"Env":["PATH=/usr/local/bin:/usr/sbin:/usr/bin:/bin"],"Cmd":["sh"]}`},
+	"probe": {files: probeFiles, config: `{"Entrypoint": ["/bin/probe"], "Cmd": ["default"]}`},
 	"postgres": {postgresFiles, `{"Entrypoint":["docker-entrypoint.sh"],"Cmd":["postgres"],"StopSignal":"SIGINT",
 		"Env":["PATH=/usr/local/bin:/usr/sbin:/usr/bin:/bin","PGDATA=/var/lib/postgresql/data"],
 		"Volumes":{"/var/lib/postgresql/data":{}},"ExposedPorts":{"5432/tcp":{}}}`},
