@@ -22,7 +22,8 @@ type composeOptions struct {
 	source compose.Source
 
 	detach, wait, removeOrphans bool // of up
-	waitSeconds                 int  // 0 if it is not given
+	trustFiles                  bool
+	waitSeconds                 int // 0 if it is not given
 	pull                        string
 	plainHTTP                   bool
 	disks                       *bool // nil if it is not given
@@ -59,7 +60,8 @@ func composeCommands() []*Command {
 		composeVerb(composeDown, func(fs *flag.FlagSet, o *composeOptions) {
 			fs.BoolVar(&o.volumes, "v", false, "also delete the project's named and anonymous volumes, with their data")
 			fs.BoolVar(&o.volumes, "volumes", false, "the same as -v")
-			fs.Bool("remove-orphans", true, "jobs of services that have left the file are always removed")
+			fs.BoolVar(&o.removeOrphans, "remove-orphans", false,
+				"with -v, delete the anonymous volumes of services that have left the file; their jobs always go")
 		}, &Command{
 			Verb: "down", Short: "stop and remove a project's jobs and secrets; its volumes stay",
 			Long:    "Services stop before those that they depend on. With -p it needs no Compose file.",

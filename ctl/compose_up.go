@@ -66,6 +66,7 @@ func composeDeployFlags(fs *flag.FlagSet, o *composeOptions) {
 	fs.BoolVar(&o.removeOrphans, "remove-orphans", false, "remove the jobs of services that have left the file")
 	fs.StringVar(&o.pull, "pull", "", "pull images `always`, if missing, or never, whatever pull_policy says")
 	fs.BoolVar(&o.plainHTTP, "plain-http", false, "speak to registries without TLS")
+	fs.BoolVar(&o.trustFiles, "trust-files", false, "copy changed files even if they may be outdated")
 	fs.BoolFunc("disks", "make new named volumes disks; the project remembers it until --disks=false",
 		func(text string) error {
 			on, err := strconv.ParseBool(text)
@@ -141,7 +142,7 @@ func (c composeCall) prepare(
 	if err := p.checkNames(services); err != nil {
 		return nil, err
 	}
-	app.Disks = c.disks
+	app.Disks, app.TrustFiles = c.disks, c.trustFiles
 	changes, err := p.store.Prepare(app, services)
 	if err != nil {
 		return nil, err
