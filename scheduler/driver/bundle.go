@@ -112,7 +112,7 @@ func (p *Process) container(cwd string) *specs.Spec {
 		Version: "1.0.2", Root: &specs.Root{Path: "rootfs"}, Mounts: p.mounts(),
 		Process: &specs.Process{
 			User: specs.User{UID: p.UID, GID: p.GID, AdditionalGids: p.Groups}, Args: p.Command, Env: p.Env, Cwd: cwd,
-			Capabilities: p.capabilities(), NoNewPrivileges: true, ApparmorProfile: p.driver.appArmorProfile,
+			Capabilities: p.capabilities(), NoNewPrivileges: true, ApparmorProfile: p.driver.imageProfile(),
 			Rlimits: p.runtimeLimits(),
 		},
 		Linux: &specs.Linux{
