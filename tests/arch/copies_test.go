@@ -33,6 +33,7 @@ var allowedCopies = map[string]string{
 	"storage/machine/job/legacy/nodes.go: a growing delay": "it replays old logs, whose results must never change",
 	"storage/machine/job/nodes.go: a growing delay":        "a task's restart delay is replicated state",
 
+	"scheduler/jobspec/docker.go: a table of size units":     "the kernel reads the size of a tmpfs",
 	"scheduler/jobspec/submission.go: a table of size units": "it tells what release 0.11 reads",
 	"scheduler/jobspec/submission.go: a parser of durations": "it tells what release 0.11 reads",
 }
