@@ -8,7 +8,8 @@ import (
 
 // wanted is the version that the nth task of a job is to run.
 func (j *Job) wanted(nth int, t *work.Task) uint32 {
-	held := j.Update == work.Job_HALTED || j.Update == work.Job_CANARY && nth >= j.latest().Update.Canary
+	held := j.Update == work.Job_HALTED && !j.awaitsHealth() ||
+		j.Update == work.Job_CANARY && nth >= j.latest().Update.Canary
 	if held && t.GetVersion() != j.Effective && !j.latest().Together && !j.Versions[j.Stable].Together {
 		return j.Stable
 	}
@@ -18,7 +19,7 @@ func (j *Job) wanted(nth int, t *work.Task) uint32 {
 func (j *Job) updating() bool { return j.Update == work.Job_CANARY || j.Update == work.Job_ROLLING }
 
 // awaitsHealth tells whether an update waits for a running task without a deadline, as Docker does. The task may be
-// migrating its data, and a halted update would start the old version for further tasks, and stop an extra one.
+// migrating its data, so the old version does not start again either, even if the update halts.
 func (j *Job) awaitsHealth() bool { return j.latest().Docker.Enabled && !j.latest().Update.Rollback }
 
 // hasRecovered tells whether all tasks of a halted update have become healthy in the new version.

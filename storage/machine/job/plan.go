@@ -167,6 +167,9 @@ func (j *openJob) decide(d *work.Decision) bool {
 	case d.What == work.Decision_PROMOTE && j.Update == work.Job_CANARY:
 		j.promote()
 	case d.What == work.Decision_FINISH:
+		if j.Update == work.Job_HALTED { // its tasks have recovered
+			j.Reason = ""
+		}
 		j.Update, j.Stable = work.Job_DONE, j.Effective
 		j.tell("stable", fmt.Sprintf("version %d", j.Version))
 	case d.What == work.Decision_ROLLBACK:
