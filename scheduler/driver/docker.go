@@ -92,8 +92,9 @@ func (p *Process) takeDockerAccount(img *image.Image) error {
 		return fmt.Errorf("groups: a further group must have a gid below %d", dc.LastImageID)
 	}
 	own := slices.DeleteFunc(u.Groups, func(gid uint32) bool { return gid >= dc.LastImageID })
-	p.GID, t.StartGID, p.Docker.Groups = u.GID, p.HostID(u.GID), added
-	p.Groups = slices.Compact(slices.Sorted(slices.Values(slices.Concat(p.Groups, own, added, []uint32{u.GID}))))
+	ofOwner := slices.DeleteFunc(p.Groups, func(gid uint32) bool { return slices.Contains(own, gid) })
+	p.GID, t.StartGID, p.Docker.Groups = u.GID, p.HostID(u.GID), slices.Concat(ofOwner, added)
+	p.Groups = slices.Compact(slices.Sorted(slices.Values(slices.Concat(p.Docker.Groups, own, []uint32{u.GID}))))
 	return nil
 }
 
@@ -122,11 +123,10 @@ func (p *Process) likeDocker(config *specs.Spec) {
 		held, process.NoNewPrivileges = jobspec.DockerCapabilities, want.NoNewPrivileges
 		linux.Seccomp = seccomp("chroot")
 	}
-	var kept []string
 	for _, name := range held {
 		if !slices.Contains(want.CapDrop, name) && !slices.Contains(want.CapDrop, "ALL") {
-			kept = append(kept, "CAP_"+name)
+			p.Docker.Capabilities = append(p.Docker.Capabilities, "CAP_"+name)
 		}
 	}
-	process.Capabilities = shim.Capabilities(p.UID, kept)
+	process.Capabilities = p.Docker.CapabilitiesOf(p.UID)
 }

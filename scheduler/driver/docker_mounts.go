@@ -36,6 +36,9 @@ func (p *Process) dockerMounts(plain []specs.Mount, imageRoot string, data fs.FS
 	for _, want := range s.Volumes {
 		i := slices.IndexFunc(p.Volumes, func(v shim.Volume) bool { return v.Target == want.Target })
 		v := &p.Volumes[i]
+		if slices.ContainsFunc(asked, func(m specs.Mount) bool { return m.Destination == targets[v.Target] }) {
+			return nil, fmt.Errorf("volume %s: symbolic links put two mounts at %s", v.Target, targets[v.Target])
+		}
 		inImage, ok := resolveInImage(imageRoot, v.Target)
 		info, err := os.Lstat(imageRoot + inImage)
 		if ok && err == nil && info.IsDir() && p.HasRange() && v.Dir && !v.ReadOnly && !want.NoCopy {
@@ -55,11 +58,11 @@ func resolveNested(imageRoot string, names []string) (map[string]string, error) 
 		for outer != "/" && targets[outer] == "" {
 			outer = path.Dir(outer)
 		}
-		target, ok := targets[outer]+name[len(outer):], true
-		if outer == "/" && name != "/dev/shm" {
+		target, ok := name, true
+		if outer != "/" {
+			target = targets[outer] + name[len(outer):]
+		} else if !shim.IsProvided(name) { // as /dev/shm is
 			target, ok = resolveInImage(imageRoot, name)
-		} else if outer == "/" {
-			target = name
 		}
 		switch {
 		case !ok:

@@ -31,7 +31,9 @@ func (s *Spec) HealthWith(of *Check) *Check {
 	c.Interval = changed(s.Health.Interval, usual.Interval, c.Interval)
 	c.Timeout = changed(s.Health.Timeout, usual.Timeout, c.Timeout)
 	c.Grace = changed(s.Health.Grace, usual.Grace, c.Grace)
-	c.StartInterval = cmp.Or(s.Health.StartInterval, c.StartInterval)
+	if s.Health.StartInterval != 0 || !s.Docker.Enabled {
+		c.StartInterval = s.Health.StartInterval
+	}
 	c.Failures = changed(s.Health.Failures, usual.Failures, c.Failures)
 	return &c
 }

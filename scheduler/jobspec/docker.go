@@ -115,8 +115,14 @@ func checkCapability(v string) error {
 var namespacedSysctl = regexp.MustCompile(`^(kernel\.(msgmax|msgmnb|msgmni|sem|shmall|shmmax|shmmni|shm_rmid_forced)|` +
 	`net\.core\.somaxconn|(fs\.mqueue|net\.ipv4|net\.ipv6|net\.unix)(\.[a-z0-9_]+)+)$`)
 
+// hostWideSysctl matches those that load a module, or size kernel memory that no task is charged for.
+var hostWideSysctl = regexp.MustCompile(`(congestion_control|frag_high_thresh|max_tw_buckets|hash_entries)$`)
+
 // CheckSysctl says why a task cannot set a sysctl.
 func CheckSysctl(name string) error {
+	if hostWideSysctl.MatchString(name) {
+		return fmt.Errorf("%.80q affects the whole node; leave it out", name)
+	}
 	if !namespacedSysctl.MatchString(name) {
 		return fmt.Errorf("%.80q is not a setting of a task's own namespaces; set it on the nodes", name)
 	}

@@ -3,8 +3,10 @@ package image
 import (
 	"archive/tar"
 	"bytes"
+	"fmt"
 	"io/fs"
 	"os"
+	"strings"
 	"testing"
 	"testing/fstest"
 	"time"
@@ -52,16 +54,12 @@ func TestLayersKeepAttributesThatGiveNoPowerOverTheHost(t *testing.T) {
 
 func TestANamedPipeDoesNotBlockTheNode(t *testing.T) {
 	pipe := func(name string) tar.Header { return tar.Header{Name: name, Typeflag: tar.TypeFifo, Mode: 0o644} }
-	store := NewStore(t.TempDir())
-	if _, err := store.Get(t.Context(), tarOf(t, tar.Header{Name: "oci-layout"}, pipe("index.json")), "i", 0); err == nil {
-		t.Error("a layout whose index is a pipe was read")
-	}
-	img, err := store.Get(t.Context(), tarOf(t, pipe("manifest.json"), pipe("etc/passwd"), pipe("p"),
-		tar.Header{Name: "p/.wh..wh..opq"}), "i", 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if u, err := img.LookUp("app"); err == nil {
-		t.Errorf("found %+v in a pipe", u)
+	for want, from := range map[string]fstest.MapFS{
+		"index.json: is a named pipe": tarOf(t, tar.Header{Name: "oci-layout"}, pipe("index.json")),
+		"passwd is a named pipe":      tarOf(t, pipe("manifest.json"), pipe("etc/passwd")),
+	} {
+		if _, err := NewStore(t.TempDir()).Get(t.Context(), from, "i", 0); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
 	}
 }

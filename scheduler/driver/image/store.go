@@ -94,7 +94,7 @@ func (s *Store) GetMapped(ctx context.Context, from fs.FS, name string, uid, roo
 	if err = img.unpack(ctx, from, name, reference, rootID); err == nil && rootID != 0 {
 		err = replaceRoot(img.Root, int(rootID))
 	}
-	if err != nil {
+	if err = cmp.Or(err, img.checkAccounts()); err != nil {
 		return nil, errors.Join(err, os.RemoveAll(dir))
 	}
 	return img, img.commit(dir)

@@ -58,13 +58,21 @@ func (img *Image) LookUpGroups(names []string) (gids []uint32, _ error) {
 	return gids, err
 }
 
+// checkAccounts refuses files on which a runtime would block for ever.
+func (img *Image) checkAccounts() error {
+	for _, name := range []string{"/etc/passwd", "/etc/group"} {
+		at, _ := securejoin.SecureJoin(img.Root, name)
+		if info, err := os.Stat(at); err == nil && info.Mode().Type() == os.ModeNamedPipe {
+			return fmt.Errorf("its %s is a named pipe", name)
+		}
+	}
+	return nil
+}
+
 // read gives a file of the image, following links inside the image only; nothing if there is no such file.
 func (img *Image) read(name string) []byte {
 	name, err := securejoin.SecureJoin(img.Root, name)
 	if err != nil {
-		return nil
-	}
-	if info, err := os.Stat(name); err != nil || !info.Mode().IsRegular() { // a named pipe would block
 		return nil
 	}
 	f, err := os.Open(name)

@@ -22,8 +22,9 @@ type Docker struct {
 	MountPoints          []MountPoint
 
 	// For a Session with a User.
-	Groups    []uint32 // that every user has
-	FixedHome bool     // the image or the spec sets HOME
+	Groups       []uint32 // that every user has
+	Capabilities []string
+	FixedHome    bool // the image or the spec sets HOME
 }
 
 // A MountPoint is a directory of the image, without symbolic links, that gets a tmpfs. Before version 1.1.8, runc gives

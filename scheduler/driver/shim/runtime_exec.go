@@ -19,8 +19,9 @@ import (
 
 const maxAccountBytes = 4 * dc.MiB // that are read of a container's passwd and group
 
-// Capabilities are those of a container's process. Users other than root gain them only through their programs.
-func Capabilities(uid uint32, all []string) *specs.LinuxCapabilities {
+// CapabilitiesOf returns those of a user's process. Users other than root gain them only through their programs.
+func (d *Docker) CapabilitiesOf(uid uint32) *specs.LinuxCapabilities {
+	all := d.Capabilities
 	if uid != 0 {
 		return &specs.LinuxCapabilities{Bounding: all}
 	}
@@ -30,34 +31,45 @@ func Capabilities(uid uint32, all []string) *specs.LinuxCapabilities {
 // describeExec writes the task's process with the command of a session to a file. Runtimes differ in what an exec
 // inherits by itself.
 func (s *shim) describeExec(file string, r *Session) error {
-	var config struct{ Process specs.Process }
+	var config struct{ Process map[string]json.RawMessage } // a later daemon may write fields that we do not know
 	text, err := os.ReadFile(bundlePath + "/config.json")
 	if err = errors.Join(err, json.Unmarshal(text, &config)); err != nil {
 		return err
 	}
-	p := &config.Process
+	process, env := config.Process, s.Env
 	if r.User != "" {
-		if err := s.switchUser(p, r.User); err != nil {
+		ids, home, err := s.findUser(r.User)
+		if err != nil {
 			return fmt.Errorf("user %.80s: %v", r.User, err)
 		}
+		process["user"], _ = json.Marshal(ids)
+		process["capabilities"], _ = json.Marshal(s.Docker.CapabilitiesOf(ids.UID))
+		if !s.Docker.FixedHome {
+			env = (&Session{Env: []string{"HOME=" + home}}).environment(env)
+		}
 	}
-	p.Args, p.Env, p.Cwd = r.Command, r.environment(p.Env), cmp.Or(r.Workdir, p.Cwd)
+	process["args"], _ = json.Marshal(r.Command)
+	process["env"], _ = json.Marshal(r.environment(env))
+	if r.Workdir != "" {
+		process["cwd"], _ = json.Marshal(r.Workdir)
+	}
 	if r.Terminal != nil {
-		p.Terminal, p.ConsoleSize = true, &specs.Box{Height: uint(r.Terminal.Row), Width: uint(r.Terminal.Col)}
+		process["terminal"] = []byte("true")
+		process["consoleSize"] = fmt.Appendf(nil, `{"height":%d,"width":%d}`, r.Terminal.Row, r.Terminal.Col)
 	}
-	text, _ = json.Marshal(p)
+	text, _ = json.Marshal(process)
 	return os.WriteFile(file, text, 0o600)
 }
 
-// switchUser goes by the container's present files, since entry points add users and change their ids.
-func (s *shim) switchUser(p *specs.Process, name string) error {
+// findUser goes by the container's present files, since entry points add users and change their ids.
+func (s *shim) findUser(name string) (_ *specs.User, home string, _ error) {
 	u, err := user.GetExecUser(name, nil, s.readInContainer("/etc/passwd"), s.readInContainer("/etc/group"))
 	if err != nil {
-		return err
+		return nil, "", err
 	}
 	uid, gid := uint32(u.Uid), uint32(u.Gid)
 	if uid >= dc.LastImageID && uid != s.UID || gid >= dc.LastImageID && gid != s.GID {
-		return fmt.Errorf("its uid and gid must be below %d, or the task's", dc.LastImageID)
+		return nil, "", fmt.Errorf("its uid and gid must be below %d, or the task's", dc.LastImageID)
 	}
 	groups := append([]uint32{gid}, s.Docker.Groups...)
 	for _, gid := range u.Sgids {
@@ -65,12 +77,7 @@ func (s *shim) switchUser(p *specs.Process, name string) error {
 			groups = append(groups, uint32(gid))
 		}
 	}
-	p.User = specs.User{UID: uid, GID: gid, AdditionalGids: groups}
-	p.Capabilities = Capabilities(uid, p.Capabilities.Bounding)
-	if !s.Docker.FixedHome {
-		p.Env = (&Session{Env: []string{"HOME=" + cmp.Or(u.Home, "/")}}).environment(p.Env)
-	}
-	return nil
+	return &specs.User{UID: uid, GID: gid, AdditionalGids: groups}, cmp.Or(u.Home, "/"), nil
 }
 
 // readInContainer returns nothing but for a regular file that belongs to one of the container's users, or that all may
