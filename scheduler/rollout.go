@@ -8,7 +8,7 @@ import (
 
 // wanted is the version that the nth task of a job is to run.
 func (j *Job) wanted(nth int, t *work.Task) uint32 {
-	held := j.Update == work.Job_HALTED && !j.awaitsHealth() ||
+	held := j.Update == work.Job_HALTED && !j.latest().ForwardOnly() ||
 		j.Update == work.Job_CANARY && nth >= j.latest().Update.Canary
 	if held && t.GetVersion() != j.Effective && !j.latest().Together && !j.Versions[j.Stable].Together {
 		return j.Stable
@@ -17,10 +17,6 @@ func (j *Job) wanted(nth int, t *work.Task) uint32 {
 }
 
 func (j *Job) updating() bool { return j.Update == work.Job_CANARY || j.Update == work.Job_ROLLING }
-
-// awaitsHealth tells whether an update waits for a running task without a deadline, as Docker does. The task may be
-// migrating its data, so the old version does not start again either, even if the update halts.
-func (j *Job) awaitsHealth() bool { return j.latest().Docker.Enabled && !j.latest().Update.Rollback }
 
 // hasRecovered tells whether all tasks of a halted update have become healthy in the new version.
 func (r *round) hasRecovered(d *demand) bool {
@@ -73,7 +69,7 @@ func (r *round) roll(d *demand) bool {
 	}
 	d.draining, d.budget = s.draining, budget-spared+policy.Parallel
 	switch {
-	case j.Update == work.Job_HALTED && j.awaitsHealth() && r.hasRecovered(d):
+	case j.Update == work.Job_HALTED && j.latest().ForwardOnly() && r.hasRecovered(d):
 		r.decide(j, &work.Decision{What: work.Decision_FINISH})
 	case !j.updating():
 	case len(s.outdated) > 0 || s.unwell > 0:
@@ -99,7 +95,9 @@ func (r *round) survey(d *demand) (s survey) {
 		case stays && r.byID[t.Node].Draining && !r.keepsPinned(d, t):
 			s.draining = append(s.draining, t)
 		}
-		if finished := !j.Due(t) && !t.Active(); finished || r.standsBy(j, t, holders) {
+		failsUpdate := j.latest().ForwardOnly() && j.updating() && j.Effective != j.Stable &&
+			t.GetState() == work.Task_FAILED
+		if finished := !j.Due(t) && !t.Active(); finished && !failsUpdate || r.standsBy(j, t, holders) {
 			continue
 		}
 		well := stays && t.ReadyMs != 0
@@ -125,7 +123,7 @@ func (r *round) probe(d *demand, s *survey, index uint32) bool {
 		return true
 	case t.GetReadyMs() != 0:
 		d.wait.until(healthy)
-	case j.awaitsHealth() && t.GetState() == work.Task_RUNNING:
+	case j.latest().ForwardOnly() && t.GetState() == work.Task_RUNNING:
 	case deadline <= r.now:
 		s.failure = fmt.Sprintf("task %d is not ready after %v", index, policy.Deadline)
 	default:

@@ -40,6 +40,10 @@ const MaxHostnameBytes = 64
 var DockerCapabilities = strings.Fields(`AUDIT_WRITE CHOWN DAC_OVERRIDE FOWNER FSETID KILL MKNOD NET_BIND_SERVICE
 	NET_RAW SETFCAP SETGID SETPCAP SETUID SYS_CHROOT`)
 
+// ForwardOnly tells whether an update to this spec goes as in Docker. A new task may be migrating data, so it has no
+// deadline while it runs, it runs again only if restart.on says so, and the old version never starts again.
+func (s *Spec) ForwardOnly() bool { return s.Docker.Enabled && !s.Update.Rollback }
+
 func (d *Docker) keys() []key {
 	return []key{
 		{"docker", boolean(&d.Enabled), "run the image as Docker does: as process 1, with its own HOME and /tmp"},

@@ -213,7 +213,7 @@ func (s *Spec) Shape() *work.Shape {
 		WithinMs: s.Restart.Within.Milliseconds(), DelayMs: s.Restart.Delay.Milliseconds(), Canary: s.Update.Canary > 0, Together: s.Together, Digest: digest[:16],
 		HealthyMs: s.Update.Healthy.Milliseconds(), Restart: s.Restart.On,
 	}
-	shape.Surge = uint32(s.Update.Surge)
+	shape.Surge, shape.ForwardOnly = uint32(s.Update.Surge), s.ForwardOnly()
 	if s.FromSbatch() {
 		shape.Sbatch = s.Summary()
 		if s.Indexes != nil { // every command about the job decodes its shape

@@ -1421,8 +1421,9 @@ type Shape struct {
 	Restart     Shape_Restart          `protobuf:"varint,20,opt,name=restart,proto3,enum=dc.work.v1.Shape_Restart" json:"restart,omitempty"`
 	Surge       uint32                 `protobuf:"varint,30,opt,name=surge,proto3" json:"surge,omitempty"` // the extra tasks of an update; behind the gate of 0.13
 	// These are set behind the gate of 0.13.
-	Ids           uint32  `protobuf:"varint,31,opt,name=ids,proto3" json:"ids,omitempty"`      // see Job
-	Sbatch        *Sbatch `protobuf:"bytes,32,opt,name=sbatch,proto3" json:"sbatch,omitempty"` // if the spec has that section
+	Ids           uint32  `protobuf:"varint,31,opt,name=ids,proto3" json:"ids,omitempty"`                                    // see Job
+	Sbatch        *Sbatch `protobuf:"bytes,32,opt,name=sbatch,proto3" json:"sbatch,omitempty"`                               // if the spec has that section
+	ForwardOnly   bool    `protobuf:"varint,40,opt,name=forward_only,json=forwardOnly,proto3" json:"forward_only,omitempty"` // see jobspec.Spec.ForwardOnly; behind the gate of 0.14
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1588,6 +1589,13 @@ func (x *Shape) GetSbatch() *Sbatch {
 		return x.Sbatch
 	}
 	return nil
+}
+
+func (x *Shape) GetForwardOnly() bool {
+	if x != nil {
+		return x.ForwardOnly
+	}
+	return false
 }
 
 // Sbatch is what Slurm's commands show of a batch job's spec, and the options that the state machine obeys.
@@ -5198,7 +5206,7 @@ const file_work_proto_rawDesc = "" +
 	"\tSUCCEEDED\x10\x00\x12\n" +
 	"\n" +
 	"\x06FAILED\x10\x01\x12\t\n" +
-	"\x05ENDED\x10\x02\"\xfe\x04\n" +
+	"\x05ENDED\x10\x02\"\xa1\x05\n" +
 	"\x05Shape\x12(\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x14.dc.work.v1.Job.KindR\x04kind\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\x12\x12\n" +
@@ -5220,7 +5228,8 @@ const file_work_proto_rawDesc = "" +
 	"\arestart\x18\x14 \x01(\x0e2\x19.dc.work.v1.Shape.RestartR\arestart\x12\x14\n" +
 	"\x05surge\x18\x1e \x01(\rR\x05surge\x12\x10\n" +
 	"\x03ids\x18\x1f \x01(\rR\x03ids\x12*\n" +
-	"\x06sbatch\x18  \x01(\v2\x12.dc.work.v1.SbatchR\x06sbatch\"+\n" +
+	"\x06sbatch\x18  \x01(\v2\x12.dc.work.v1.SbatchR\x06sbatch\x12!\n" +
+	"\fforward_only\x18( \x01(\bR\vforwardOnly\"+\n" +
 	"\aRestart\x12\b\n" +
 	"\x04EXIT\x10\x00\x12\v\n" +
 	"\aFAILURE\x10\x01\x12\t\n" +

@@ -14,7 +14,9 @@ func (j *openJob) finishes(t *work.Task, shape *work.Shape, what work.Outcome_Wh
 		return false
 	case what == work.Outcome_SUCCEEDED:
 		return true
-	case what != work.Outcome_FAILED || j.Effective != j.Stable: // the scheduler must see the update fail
+	case what != work.Outcome_FAILED:
+		return false
+	case j.Effective != j.Stable && !j.shape(j.Version).GetForwardOnly(): // the scheduler must see the update fail
 		return false
 	case t.StartedMs == 0 && t.Exit == cannotStart: // the program has not run, and the cause may pass
 		return false
