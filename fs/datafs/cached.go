@@ -31,6 +31,8 @@ func (f *FS) mayCache(by *opener, flags uint32, a file.Attr) bool {
 		return false
 	case !f.guest && f.checkedAtEachRead(who): // splice(2) would outlive a logout; a task ends with its user's rights
 		return false
+	case !f.mapsDirect.Load(): // before Linux 6.6, a task needs a cached handle for MAP_SHARED
+		return f.guest && (!f.fence.IsZero() || flags&unix.O_ACCMODE == unix.O_RDWR) && f.canDropPages()
 	case !f.fence.IsZero(): // a task with an exclusive volume is usually the only writer of its files
 		return (writes || large) && f.canDropPages()
 	case writes || !large || !f.kernel.WasOpened(a): // filling pages only slows a file down that is read once
@@ -46,7 +48,7 @@ func (f *FS) mayCache(by *opener, flags uint32, a file.Attr) bool {
 // also sets the read-ahead.
 func (f *FS) canDropPages() bool {
 	p := &f.pages
-	if p.root == "" || !f.keeps.Load() || !f.mapsDirect.Load() || os.Geteuid() != 0 ||
+	if p.root == "" || !f.keeps.Load() || !f.skipsFlush.Load() || os.Geteuid() != 0 ||
 		f.cfg.Formats.Check(dc.Format013) != nil {
 		return false
 	}

@@ -41,7 +41,7 @@
 // Open files outlive the daemon. Suspend describes them (suspend.go), or records do after a crash (crash.go), and
 // Resume makes them again without asking any other node (resume.go).
 //
-// mmap works, except, before Linux 6.6, MAP_SHARED on an O_APPEND descriptor.
+// mmap works, except, before Linux 6.6, MAP_SHARED on a descriptor that bypasses the pages (cached.go).
 //
 // Lock order: an inode's locking turn, its flush turn, the locks of kernelcache,
 // then FS.mu or inode.mu, which are never held together and never across an RPC.

@@ -119,6 +119,7 @@ type shared struct {
 	blocks     *blockCache
 	stopping   atomic.Bool // see PrepareUnmount
 	mapsDirect atomic.Bool // the kernel lets a descriptor that bypasses its cache be mapped
+	skipsFlush atomic.Bool // it obeys FOPEN_NOFLUSH, so the dropper's close does not wait for a reader's lock
 	dirtyBytes atomic.Int64
 	failed     atomic.Int64    // when an operation last got no answer, Unix nanoseconds; 0 once one did
 	life       context.Context // ended by stop

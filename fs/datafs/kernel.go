@@ -15,6 +15,8 @@ import (
 // that one of them has not stopped cleanly.
 func (f *FS) Attach(settings *fuse.InitIn, notify kernelcache.Notifier, inherited, crashed bool) {
 	f.mapsDirect.Store(settings.Flags64()&fuse.CAP_DIRECT_IO_ALLOW_MMAP != 0)
+	const noFlushMinor = 35 // Linux 5.16
+	f.skipsFlush.Store(settings.Minor >= noFlushMinor)
 	if f.attached, f.takenOver = true, inherited; !f.guest && !inherited {
 		f.records.Clear()
 		f.losses.loseMount()

@@ -16,19 +16,21 @@ import (
 // features are what a kernel has. They are probed, since distributions add some to old kernels and turn others off.
 // One that this process may not probe counts as present.
 type features struct {
-	fuseTmpfile, fuseDirectMmap bool
-	pidfs, overlay, seccomp     bool
-	landlock                    int // its version
+	fuseNoFlush, fuseTmpfile, fuseDirectMmap bool
+	pidfs, overlay, seccomp                  bool
+	landlock                                 int // its version
 }
 
 func probeFeatures(release string) features {
 	f := features{pidfs: hasPidfs()}
 	if minor, flags, err := fuseOffer(); err == nil {
-		const tmpfileMinor, directMmapFlag = 37, 1 << 36 // of linux/fuse.h
+		const noFlushMinor, tmpfileMinor, directMmapFlag = 35, 37, 1 << 36 // of linux/fuse.h
+		f.fuseNoFlush = minor >= noFlushMinor
 		f.fuseTmpfile, f.fuseDirectMmap = minor >= tmpfileMinor, flags&directMmapFlag != 0
 	} else {
 		var v dc.Version
 		_, _ = fmt.Sscanf(release, "%d.%d", &v[0], &v[1])
+		f.fuseNoFlush = !v.Before(dc.Version{5, 16})
 		f.fuseTmpfile, f.fuseDirectMmap = !v.Before(dc.Version{6, 1}), !v.Before(dc.Version{6, 6})
 	}
 	overlay, err := unix.Fsopen("overlay", unix.FSOPEN_CLOEXEC)
@@ -55,7 +57,10 @@ func (f features) gaps() (gaps []string) {
 	need(f.overlay, "overlayfs", "images cannot run", "install the module overlay")
 	need(f.fuseTmpfile, "O_TMPFILE in FUSE", "that fails in /dc/data, and a crash of the S3 endpoint can leave files",
 		"install Linux 6.1 or later")
-	need(f.fuseDirectMmap, "shared mappings of uncached FUSE files",
+	need(f.fuseNoFlush, "FOPEN_NOFLUSH in FUSE",
+		"tasks cannot use MAP_SHARED in /dc/data, which SQLite in WAL mode and LMDB need",
+		"give such tasks a disk, or install Linux 6.6 or later")
+	need(f.fuseDirectMmap || !f.fuseNoFlush, "shared mappings of uncached FUSE files",
 		"tasks get ENODEV from MAP_SHARED on a read-only descriptor of /dc/data",
 		"give such tasks an exclusive volume or a disk, or install Linux 6.6 or later")
 	need(f.pidfs, "pidfs", "/dc/proc can confuse two processes that get the same pid within 10 ms",

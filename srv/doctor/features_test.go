@@ -12,12 +12,13 @@ func TestEachMissingFeatureIsNamed(t *testing.T) {
 		"overlayfs":         func(f *features) { f.overlay = false },
 		"O_TMPFILE":         func(f *features) { f.fuseTmpfile = false },
 		"shared mappings":   func(f *features) { f.fuseDirectMmap = false },
+		"FOPEN_NOFLUSH":     func(f *features) { f.fuseNoFlush, f.fuseDirectMmap = false, false },
 		"pidfs":             func(f *features) { f.pidfs = false },
 		"Landlock,":         func(f *features) { f.landlock = 0 },
 		"Landlock for sock": func(f *features) { f.landlock = 2 },
 		"Landlock for Unix": func(f *features) { f.landlock = 6 },
 	} {
-		kernel, nodes := features{true, true, true, true, true, 9}, healthy(2)
+		kernel, nodes := features{true, true, true, true, true, true, 9}, healthy(2)
 		spoil(&kernel)
 		nodes[1].KernelGaps = kernel.gaps()
 		got := faults(t, JudgeMachines(nodes)...)
