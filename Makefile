@@ -77,7 +77,7 @@ LONG_ALONE := missingos/tests/bench/groups $(QUIET)
 .PHONY: test-core test-sim test-tour test-packages test-s3 test-race test-unraced test-daemons test-script
 .PHONY: test-keys test-quiet
 .PHONY: deps-mount long-compute long-daemons long-packages api-baseline compat-fixture restart-fixture
-.PHONY: test-plain soak soak-size soak-disk share install uninstall package test-package
+.PHONY: test-plain soak soak-size soak-disk share install uninstall package test-package test-hosts
 .PHONY: bench bench-cell bench-groups bench-scale bench-size bench-peers clean
 
 help: ## this text
@@ -128,6 +128,11 @@ test-package: ## install the deb on two machines with systemd, in namespaces; li
 	$(GO) -C $(PACKAGING) test ./man
 	$(MAKE) --no-print-directory package ARCHS=$$($(GO) env GOARCH)
 	tests/package/run $(VERSION)
+
+test-hosts: ## install the deb on Debian 12 in QEMU, and run tasks through faults: [RUN='disk crash'] (needs root)
+	@tests/tools/deps hosts
+	$(MAKE) --no-print-directory package ARCHS=amd64
+	tests/hosts/run dist/missingos_$(VERSION)_amd64.deb $(RUN)
 
 up: deps-mount build ## start a three-node cluster on this machine, mounted at /dc
 	bin/dcctl local up --nodes $(NODES) --dir $(DIR) --mount $(MOUNT)

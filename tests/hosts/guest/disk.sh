@@ -1,0 +1,8 @@
+# A disk keeps its files, and grows while a task has it mounted.
+disk() { echo "image: $IMAGE, volumes: {/d: {source: $WORK/disk, disk: $1}}"; }
+same "$(run first "$(disk 32M)" 'echo kept >/d/file; grep " /d " /proc/mounts | cut -d" " -f3')" ext4
+serve holder "$(disk 32M)" 'touch /tmp/mine'
+says 'No space' inside holder 'fallocate -l 64M /d/large'
+inside holder 'rm /d/large; touch /tmp/same-task'
+same "$(run larger "$(disk 128M)" 'cat /d/file')" kept
+inside holder 'test -e /tmp/same-task; fallocate -l 64M /d/large; sync /d/large'
