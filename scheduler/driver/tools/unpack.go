@@ -17,7 +17,8 @@ import (
 )
 
 // Unpack writes an archive to To. The archive is not trusted: it can change only the one file or directory that From
-// and To name, and makes no devices or set-id programs. Each file is replaced whole, or not at all.
+// and To name, and makes no devices or set-id programs. Each file is replaced whole, or not at all, unless it is
+// a mount point.
 func (c Copy) Unpack(archive io.Reader) error {
 	u := &unpacker{Copy: c, archive: tar.NewReader(archive)}
 	first, err := u.archive.Next()
@@ -153,10 +154,9 @@ func (u *unpacker) replace(name string, h *tar.Header) error {
 	defer u.root.Remove(temporary)
 	err := u.create(temporary, h)
 	if err == nil {
-		err = u.setAttributes(temporary, h)
-	}
-	if err == nil {
-		err = u.root.Rename(temporary, name)
+		err = u.install(temporary, name, h)
+	} else if errors.Is(err, syscall.EROFS) && u.canOverwrite(name, h) { // a mount in a read-only directory
+		err = u.overwrite(name, u.archive)
 	}
 	if errno, ok := errors.AsType[syscall.Errno](err); ok { // without the temporary name
 		err = errno
@@ -165,6 +165,37 @@ func (u *unpacker) replace(name string, h *tar.Header) error {
 		return fmt.Errorf("write %q: %w", path.Join(u.root.Name(), name), err)
 	}
 	return nil
+}
+
+// install gives a complete file its name.
+func (u *unpacker) install(temporary, name string, h *tar.Header) error {
+	if err := u.setAttributes(temporary, h); err != nil {
+		return err
+	}
+	if err := u.root.Rename(temporary, name); !errors.Is(err, syscall.EBUSY) || !u.canOverwrite(name, h) {
+		return err
+	}
+	content, err := u.root.Open(temporary)
+	if err != nil {
+		return err
+	}
+	defer content.Close()
+	return u.overwrite(name, content)
+}
+
+func (u *unpacker) canOverwrite(name string, h *tar.Header) bool {
+	info, err := u.root.Lstat(name)
+	return err == nil && info.Mode().IsRegular() && (h.Typeflag == tar.TypeReg || h.Typeflag == tar.TypeGNUSparse)
+}
+
+// overwrite is for a file that is a mount point, which no rename can replace. It keeps its owner and mode.
+func (u *unpacker) overwrite(name string, content io.Reader) error {
+	f, err := u.root.OpenFile(name, os.O_WRONLY|os.O_TRUNC, 0)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(f, content)
+	return errors.Join(err, f.Close())
 }
 
 func (u *unpacker) create(name string, h *tar.Header) error {
