@@ -142,7 +142,7 @@ func (c composeCall) prepare(
 	if err := p.checkNames(services); err != nil {
 		return nil, err
 	}
-	app.Disks, app.TrustFiles = c.disks, c.trustFiles
+	app.Disks, app.TrustFiles, app.NamedByCaller = c.disks, c.trustFiles, c.source.NamesProject()
 	changes, err := p.store.Prepare(app, services)
 	if err != nil {
 		return nil, err

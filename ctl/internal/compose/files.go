@@ -79,6 +79,8 @@ type fileScan struct {
 
 	trusted bool            // see App.TrustFiles
 	written map[string]bool // results of hasWrites
+	seeded  map[string]bool // the paths at or below which a file was copied
+	altered []string        // the mounts in which services have changed or removed such a file
 }
 
 func newFileScan(s *Store, trusted bool) *fileScan {

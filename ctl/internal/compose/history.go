@@ -20,10 +20,15 @@ type mount struct {
 	Unused   bool   `json:"unused,omitempty"`   // no service has it, and `up` has said so
 	Replaced bool   `json:"replaced,omitempty"` // it serves only to find the copy again
 
+	Covered []string `json:"covered,omitempty"` // where it had other mounts inside; see coveredIn
+
 	readOnly bool
 }
 
 func (m mount) isAnonymous() bool { return strings.HasSuffix(m.Source, perTask) }
+
+// isNamed is true for a named volume, and for a path in /dc/data.
+func (m mount) isNamed() bool { return m.Path == "" && !m.isAnonymous() }
 
 // continues tells whether m is an earlier mount as it was.
 func (m mount) continues(earlier mount) bool {
@@ -36,6 +41,7 @@ func mountsOf(services []*Service) (all []mount) {
 		for _, target := range slices.Sorted(maps.Keys(s.spec.Volumes)) {
 			v := s.spec.Volumes[target]
 			m := mount{Service: s.Name, Target: target, Source: v.Source, readOnly: v.ReadOnly}
+			m.Covered = s.coveredIn(target)
 			if i := slices.IndexFunc(s.uploads, func(u upload) bool { return u.target == target }); i >= 0 {
 				m.place = s.uploads[i].place
 			}
@@ -70,13 +76,18 @@ func (c *Changes) reviewMounts(refusals, warnings *[]string) []mount {
 			next = append(next, m)
 		}
 	}
+	r := report{"", refusals, warnings}
 	for _, old := range c.store.Mounts {
+		if !old.Replaced {
+			c.reviewHidden(r, old, all)
+		}
 		switch {
 		case old.Replaced, slices.Contains(c.app.Defined, old.Service) && !c.starts(old.Service):
 		case c.isStillUsed(old, all, added):
+			c.reviewShared(r, old, all, added)
 			old.Replaced = old.Service != "" || slices.ContainsFunc(next, old.hasSourceOf)
 		default:
-			c.reviewLeft(report{"", refusals, warnings}, &old, added)
+			c.reviewLeft(r, &old, added)
 		}
 		findsCopy := old.Path != "" && !slices.ContainsFunc(next, old.hasSourceOf)
 		if !old.Replaced && !old.Unused || (findsCopy || !old.Replaced) && exists(c.store.dirOf(old.Source)) {
@@ -101,8 +112,31 @@ func (c *Changes) isStillUsed(old mount, all, added []mount) bool {
 
 func (m mount) hasSourceOf(other mount) bool { return m.Source == other.Source }
 
+func (m mount) hasTargetOf(other mount) bool {
+	return m.Service == other.Service && m.Target == other.Target
+}
+
 func (c *Changes) starts(service string) bool {
 	return slices.ContainsFunc(c.services, func(s *Service) bool { return s.Name == service && s.Replicas > 0 })
+}
+
+// reviewShared deals with a service that gets other files in the place of those that remain mounted elsewhere. The user
+// cannot answer by moving the directory, which the other mounts need.
+func (c *Changes) reviewShared(r report, old mount, all, added []mount) {
+	unchanged := func(m mount) bool { return m.continues(old) }
+	retargeted := func(m mount) bool { return m.Service == old.Service && m.Source == old.Source }
+	if slices.ContainsFunc(all, unchanged) || slices.ContainsFunc(added, retargeted) || c.app.TrustFiles {
+		return
+	}
+	own := slices.DeleteFunc(slices.Clone(added), func(m mount) bool {
+		return !jobspec.Within(old.Target, m.Target) ||
+			m.Service != old.Service && slices.Contains(c.app.Defined, old.Service)
+	})
+	if m, found := c.successor(old, own); found && !c.reaches(m, old) && c.store.hasData(old) {
+		r.refuse("services."+m.Service+".volumes", "%s would lack what services have written to %s, which is still "+
+			"mounted elsewhere. To keep that, change all its mounts alike. To start without it, add --trust-files",
+			m.Target, c.store.dirOf(old.Source))
+	}
 }
 
 // reviewLeft deals with an earlier mount that the file no longer has.
@@ -111,9 +145,7 @@ func (c *Changes) reviewLeft(r report, old *mount, added []mount) {
 	switch m, found := c.successor(*old, added); {
 	case found && !c.starts(m.Service):
 	case found && !c.reaches(m, *old) && s.hasData(*old):
-		r.refuse("services."+m.Service+".volumes", "%s would lack what services have written to %s. To keep that, "+
-			"run `dcctl compose down` and make it %s. To start without it, give it any other name",
-			m.Target, s.dirOf(old.Source), s.dirOf(m.Source))
+		r.refuse("services."+m.Service+".volumes", wouldLack, m.Target, s.dirOf(old.Source), s.dirOf(m.Source))
 	case found:
 		old.Replaced = true
 		c.scan.inherit(old.Path, m.Path)
@@ -129,22 +161,28 @@ func (c *Changes) reviewLeft(r report, old *mount, added []mount) {
 	}
 }
 
-const leftBehind = "none of these services mounts %s any longer; its files stay there"
+const (
+	leftBehind = "none of these services mounts %s any longer; its files stay there"
+	wouldLack  = "%s would lack what services have written to %s. To keep that, run `dcctl compose down` and " +
+		"make it %s. To start without it, give it any other name"
+)
 
 // successor finds the new mount in which the user would expect the files of an earlier one. If they would be in a
 // directory of it, that directory is returned.
 func (c *Changes) successor(old mount, added []mount) (mount, bool) {
 	for _, m := range added {
 		if below, found := c.findInside(m, old); found {
-			m.Target, m.Source, m.Path = m.Target+below, m.Source+below, m.Path+below
-			return m, true
+			return m.part(below), true
 		}
 	}
 	renamed := !old.Unused && !slices.Contains(c.app.Defined, old.Service)
 	for _, m := range added {
 		follows := m.Target == old.Target && (m.Service == old.Service || renamed)
 		switch {
-		case old.Path == "" && !old.isAnonymous():
+		case old.isNamed() && withinAny(m.Path, c.store.Written...):
+			// The file has gone back to a copy, whose data the user may have moved to the volume.
+			follows = follows && (!old.Unused || !exists(c.store.Local(m.Source)))
+		case old.isNamed():
 			// Another name is another volume, as in Docker. But there an anonymous volume inherits the earlier mount.
 			follows = follows && m.isAnonymous() && jobspec.Within(old.Source, userDir(c.store.uid))
 		case old.Service == "":
@@ -156,7 +194,7 @@ func (c *Changes) successor(old mount, added []mount) (mount, bool) {
 			return m, true
 		}
 	}
-	return mount{}, false
+	return c.uncovered(old, added)
 }
 
 // findInside tells where on this machine a writable bind mount has the files of an earlier one.

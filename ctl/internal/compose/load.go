@@ -5,6 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
+	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/compose-spec/compose-go/v2/cli"
@@ -32,11 +35,7 @@ func Load(ctx context.Context, src Source) (project *types.Project, warnings []s
 			project, err = nil, fmt.Errorf("the Compose file has a value of the wrong type: %v", cause)
 		}
 	}()
-	// A .env file in the working directory may name the Compose file, beside which there may be another.
-	options, err := cli.NewProjectOptions(src.Files, cli.WithWorkingDirectory(src.Dir), cli.WithOsEnv,
-		cli.WithEnvFiles(src.EnvFiles...), cli.WithDotEnv, cli.WithConfigFileEnv, cli.WithDefaultConfigPath,
-		cli.WithEnvFiles(src.EnvFiles...), cli.WithDotEnv,
-		cli.WithName(src.Name), cli.WithDefaultProfiles(src.Profiles...), cli.WithDiscardEnvFile)
+	options, err := src.options()
 	if err != nil {
 		return nil, nil, err
 	}
@@ -47,6 +46,34 @@ func Load(ctx context.Context, src Source) (project *types.Project, warnings []s
 		return nil, warnings, fmt.Errorf("%s: %w", strings.Join(options.ConfigPaths, ", "), err)
 	}
 	return project, warnings, nil
+}
+
+func (src Source) options() (*cli.ProjectOptions, error) {
+	// A .env file in the working directory may name the Compose file, beside which there may be another.
+	return cli.NewProjectOptions(src.Files, cli.WithWorkingDirectory(src.Dir), cli.WithOsEnv,
+		cli.WithEnvFiles(src.EnvFiles...), cli.WithDotEnv, cli.WithConfigFileEnv, cli.WithDefaultConfigPath,
+		cli.WithEnvFiles(src.EnvFiles...), cli.WithDotEnv,
+		cli.WithName(src.Name), cli.WithDefaultProfiles(src.Profiles...), cli.WithDiscardEnvFile)
+}
+
+var variableName = regexp.MustCompile(`(?m)^name:[^#\n]*\$`)
+
+// NamesProject tells whether -p or a variable gives the project's name, which is how one file runs several times.
+func (src Source) NamesProject() bool {
+	if src.Name != "" {
+		return true
+	}
+	options, err := src.options()
+	return err == nil && (options.Environment["COMPOSE_PROJECT_NAME"] != "" ||
+		slices.ContainsFunc(options.ConfigPaths, hasVariableName))
+}
+
+func hasVariableName(file string) bool {
+	if info, err := os.Stat(file); err != nil || !info.Mode().IsRegular() { // a pipe has been read
+		return false
+	}
+	text, _ := os.ReadFile(file)
+	return variableName.Match(text)
 }
 
 type warningHook struct{ lines *[]string }

@@ -192,7 +192,7 @@ func (a *App) chooseExclusive() {
 	}
 	for _, s := range a.Services {
 		for _, v := range s.spec.Volumes {
-			if !v.ReadOnly {
+			if !v.ReadOnly && !s.idle {
 				written = append(written, v.Source)
 			}
 		}
@@ -204,7 +204,7 @@ func (a *App) chooseExclusive() {
 			writers := len(slices.DeleteFunc(slices.Clone(written), apart))
 			switch {
 			case v.ReadOnly || strings.HasSuffix(v.Source, perTask):
-			case writers > 1 || s.spec.Count != 1 || s.isFile(v):
+			case writers > 1 || s.spec.Count != 1 || s.isFile(v), s.idle, slices.Contains(s.shares, v.Source):
 				v.Exclusive = false
 			case s.surges():
 				report{"services." + s.Name, nil, &a.Warnings}.warn("volumes", "%s is not exclusive: with "+

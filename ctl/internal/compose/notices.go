@@ -16,7 +16,7 @@ func (c *Changes) warnOfSharing() {
 	writers := slices.DeleteFunc(mountsOf(c.app.Services), func(m mount) bool {
 		s := c.app.Service(m.Service)
 		v := s.spec.Volumes[m.Target]
-		return v.ReadOnly || v.Exclusive || v.Disk != "" || s.Awaited || s.Replicas == 0 || s.isFile(v)
+		return v.ReadOnly || v.Exclusive || v.Disk != "" || s.idle || s.Awaited || s.Replicas == 0 || s.isFile(v)
 	})
 	for _, m := range writers {
 		var names []string

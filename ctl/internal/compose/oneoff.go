@@ -65,6 +65,23 @@ func (o *OneOff) Override(project *types.Project, service string) error {
 	return nil
 }
 
+// ForOneOff keeps `run` from changing which volumes are exclusive, which would replace the tasks that have them. The
+// chosen services are the named one and its dependencies. live has the specs of the running services by their names.
+func (a *App) ForOneOff(name string, chosen []*Service, live map[string]*jobspec.Spec) {
+	for _, s := range a.Services {
+		s.oneOff = s.Name == name
+		if live[s.Name] == nil {
+			s.idle = len(a.project.Services[s.Name].Profiles) > 0 && (s.oneOff || !slices.Contains(chosen, s))
+			continue
+		}
+		for _, v := range live[s.Name].Volumes {
+			if !v.Exclusive && !v.ReadOnly {
+				s.shares = append(s.shares, v.Source)
+			}
+		}
+	}
+}
+
 // Spec makes a batch job of a service's spec. It can run beside the service, and no peer reaches it.
 func (o *OneOff) Spec(store *Store, service []byte) (*jobspec.Spec, error) {
 	s, err := jobspec.Parse(service)
@@ -108,7 +125,7 @@ func (s *Store) OneOffVolumes(job string) string { return path.Join(s.AnonymousV
 // SharedDirectories lists the targets at which a one-off job writes to directories that a service has to itself.
 func SharedDirectories(oneOff, service *jobspec.Spec) (targets []string) {
 	for _, v := range oneOff.Volumes {
-		held := func(other jobspec.Volume) bool { return other.Exclusive && other.Source == v.Source }
+		held := func(other jobspec.Volume) bool { return other.Exclusive && jobspec.Overlap(other.Source, v.Source) }
 		if v.DiskMiB == 0 && !v.ReadOnly && slices.ContainsFunc(service.Volumes, held) {
 			targets = append(targets, v.Target)
 		}

@@ -1,12 +1,13 @@
 package compose
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
-	"github.com/compose-spec/compose-go/v2/loader"
+	"golang.org/x/sys/unix"
 
 	"missingos/scheduler/jobspec"
 )
@@ -17,8 +18,17 @@ func onThisMachine(name string) string {
 	return host + ":" + name
 }
 
-// checkOtherProjects looks for the data of a new copy in the user's other projects. A project is named after its
-// directory by default, so renaming that makes a new project, which would start from this machine's outdated files.
+// identityOf returns what a directory keeps when it is renamed, or "". An inode's number alone is soon used again.
+func identityOf(dir string) string {
+	var st unix.Statx_t
+	if unix.Statx(unix.AT_FDCWD, dir, 0, unix.STATX_INO|unix.STATX_BTIME, &st) != nil || st.Mask&unix.STATX_BTIME == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%d@%d.%09d", st.Ino, st.Btime.Sec, st.Btime.Nsec)
+}
+
+// checkOtherProjects looks for the data of a new copy in the user's other projects. Renaming the directory or
+// changing `name` makes a new project, which would start from this machine's outdated files.
 func (c *Changes) checkOtherProjects(refusals *[]string) {
 	s := c.store
 	fresh := slices.DeleteFunc(c.app.binds(), func(b bind) bool {
@@ -44,21 +54,21 @@ func (c *Changes) checkOtherProjects(refusals *[]string) {
 
 func (c *Changes) compareProject(r report, b bind, other *Store) {
 	dir, here := strings.CutPrefix(other.From, onThisMachine(""))
-	namedByDir := c.app.Name == loader.NormalizeProjectName(filepath.Base(c.app.project.WorkingDir))
+	sameDir := other.FromID != "" && other.FromID == identityOf(c.app.project.WorkingDir)
 	for _, m := range other.Mounts {
-		same := m.Path != "" && jobspec.Overlap(m.Origin, b.Origin)
-		alike := namedByDir && m.Name == b.Name && slices.Contains(other.Services, b.service.Name) &&
+		same := m.Path != "" && jobspec.Overlap(m.Origin, b.Origin) || sameDir && m.Name == b.Name
+		alike := !c.app.NamedByCaller && m.Name == b.Name && slices.Contains(other.Services, b.service.Name) &&
 			(m.Service == "" || m.Target == b.target) && !(here && exists(dir))
 		if m.Replaced || !same && !alike || !other.hasData(m) {
 			continue
 		}
-		const found = "%s starts without what the project %s has written to %s. If this is that project, add -p %[2]s"
+		const found = "%s starts without what the project %s has written to %s. If you have renamed that project, " +
+			"add -p %[2]s to go on with its data. If this is another application, "
 		name, data := filepath.Base(other.dir), other.dirOf(m.Source)
-		// Where the other's directory is not known, only equal files show that it is this one.
-		if namedByDir && (same || here || c.scan.hasFilesOf(other, m.Path, b.Path)) && !c.app.TrustFiles {
-			r.refuse("volumes", found+"; if not, add --trust-files", b.target, name, data)
+		if !c.app.NamedByCaller && !c.app.TrustFiles && (same || c.scan.hasMovedFilesOf(other, m.Path, b.Path)) {
+			r.refuse("volumes", found+"add --trust-files instead", b.target, name, data)
 		} else {
-			r.warn("volumes", found, b.target, name, data)
+			r.warn("volumes", found+"do nothing", b.target, name, data)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package compose
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -17,6 +18,8 @@ import (
 // This file tells an edit from an outdated copy of a service's data (docs/design/compose.md#copies).
 
 var emptyDigest = fmt.Sprintf("%x", sha256.Sum256(nil))
+
+func (f file) hasContent() bool { return f.Mode.IsRegular() && f.Content != emptyDigest }
 
 // hasEntries is false only for an empty directory, and for what does not exist.
 func hasEntries(name string) bool {
@@ -66,7 +69,7 @@ func (s *fileScan) whyStale(c fileChange) string {
 	}
 	why := ""
 	switch from := s.store.originOf(c.path); {
-	case from != "" && from != onThisMachine(c.source):
+	case from != "" && from != onThisMachine(c.source) && s.joinsData(c.path):
 		why = "the last copy came from " + from
 	case !c.Mode.IsRegular():
 	case c.ModifiedNs < s.store.Files[c.path].ModifiedNs:
@@ -75,17 +78,52 @@ func (s *fileScan) whyStale(c fileChange) string {
 		why = "it is older than the last `up`"
 	}
 	for _, dir := range s.store.Written {
-		if why == "" || !jobspec.Within(c.path, dir) {
-			continue
-		}
-		if _, known := s.written[dir]; !known {
-			s.written[dir] = s.store.hasWrites(dir)
-		}
-		if s.written[dir] {
+		if why != "" && jobspec.Within(c.path, dir) && s.hasWrites(dir) {
 			return why
 		}
 	}
 	return ""
+}
+
+func (s *fileScan) hasWrites(dir string) bool {
+	if _, known := s.written[dir]; !known {
+		s.written[dir] = s.store.hasWrites(dir)
+	}
+	return s.written[dir]
+}
+
+// joinsData tells a file among a service's data from code or configuration, beside which a service may keep a cache or
+// a log. It is data if services have changed files that were copied, or have filled its directory by themselves.
+func (s *fileScan) joinsData(name string) bool {
+	if s.seeded == nil {
+		s.surveyCopies()
+	}
+	dir := name
+	for dir != "." && !exists(filepath.Join(s.store.dir, dir)) {
+		dir = filepath.Dir(dir)
+	}
+	return withinAny(name, s.altered...) || !s.seeded[dir] && s.hasWrites(dir)
+}
+
+// surveyCopies sets seeded and altered.
+func (s *fileScan) surveyCopies() {
+	s.seeded = map[string]bool{}
+	for name, copied := range s.store.Files {
+		// A file such as .gitignore only keeps a directory for data in a repository.
+		if copied.hasContent() && !strings.HasPrefix(filepath.Base(name), ".") {
+			for dir := name; dir != "." && !s.seeded[dir]; dir = filepath.Dir(dir) {
+				s.seeded[dir] = true
+			}
+		}
+		for _, dir := range s.store.Written {
+			if !jobspec.Within(name, dir) || withinAny(dir, s.altered...) {
+				continue
+			}
+			if stored, err := s.store.describe(name); err != nil || !stored.sameContent(copied) {
+				s.altered = append(s.altered, dir)
+			}
+		}
+	}
 }
 
 // keepsMode tells whether a stored file with the right content keeps its mode and owner, on which a database may
@@ -114,19 +152,28 @@ func (s *Store) originOf(name string) string {
 }
 
 // repeats tells whether this machine now has for the path to what was once copied to from, as after a rename here.
-func (s *fileScan) repeats(from, to string) bool { return s.hasFilesOf(s.store, from, to) }
+func (s *fileScan) repeats(from, to string) bool {
+	return s.hasFilesOf(s.store, from, to, file.sameContent)
+}
 
-func (s *fileScan) hasFilesOf(store *Store, from, to string) bool {
+// hasMovedFilesOf is repeats for another project. Equal files that are newer are those of a fresh checkout.
+func (s *fileScan) hasMovedFilesOf(other *Store, from, to string) bool {
+	return s.hasFilesOf(other, from, to, func(local, copied file) bool {
+		return local.sameContent(copied) && local.ModifiedNs <= cmp.Or(copied.ModifiedNs, other.savedNs)
+	})
+}
+
+func (s *fileScan) hasFilesOf(store *Store, from, to string, same func(local, copied file) bool) bool {
 	if from == "" || to == "" {
 		return false
 	}
 	equal, all := 0, 0
 	for name, f := range store.Files {
-		if !jobspec.Within(name, from) || !f.Mode.IsRegular() || f.Content == emptyDigest {
+		if !jobspec.Within(name, from) || !f.hasContent() {
 			continue
 		}
 		all++
-		if s.local[to+strings.TrimPrefix(name, from)].sameContent(f) {
+		if same(s.local[to+strings.TrimPrefix(name, from)].file, f) {
 			equal++
 		}
 	}

@@ -48,6 +48,8 @@ type State struct {
 	// Release 0.13 has none of these, and drops them when it saves the state.
 	Mounts     []mount           `json:"mounts,omitzero"`
 	From       string            `json:"from,omitempty"`       // HOST:PATH of the Compose file's directory
+	FromID     string            `json:"from_id,omitempty"`    // see identityOf
+	Roles      map[string]Role   `json:"roles,omitempty"`      // by service
 	Origins    map[string]string `json:"origins,omitempty"`    // by path in the directory, the HOST:PATH of its files
 	Incomplete []string          `json:"incomplete,omitempty"` // paths whose first copy has begun and not ended
 	AsInDocker bool              `json:"as_in_docker,omitempty"`
@@ -334,6 +336,8 @@ func (c *Changes) remember() error {
 		return Refusals(refusals)
 	}
 	s.Disks, s.Mounts, s.From = c.disks, mounts, onThisMachine(realPath(c.app.project.WorkingDir))
+	s.FromID = identityOf(c.app.project.WorkingDir)
+	c.rememberRoles()
 	for _, m := range mountsOf(c.services) {
 		if m.Path != "" && !m.readOnly {
 			s.Written = appendNew(s.Written, m.Path)

@@ -1,7 +1,6 @@
 package compose
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"maps"
@@ -44,6 +43,8 @@ type App struct {
 	Disks    *bool // set by the caller: whether new volumes are disks from now on; nil changes nothing
 	// TrustFiles is set by the caller: this machine's files are up to date, wherever earlier copies came from.
 	TrustFiles bool
+	// NamedByCaller is set by the caller; see [Source.NamesProject].
+	NamedByCaller bool
 
 	before014 bool
 	project   *types.Project // with what no service uses
@@ -63,6 +64,11 @@ type Service struct {
 	dir       string    // of the project, as specs name it
 	uploads   []upload
 	secrets   []secret
+
+	// These are set by [App.ForOneOff].
+	oneOff bool     // `run` starts a one-off job of it
+	idle   bool     // it is in a profile, and has no tasks
+	shares []string // the sources that its tasks have, and not exclusively
 
 	check      types.HealthCheckConfig // the file's
 	imageCheck jobspec.Check
@@ -202,8 +208,7 @@ func (t *translation) addService(name string) *Service {
 		if _, enabled := t.project.Services[other]; !enabled {
 			continue // it is not required
 		}
-		on := c.DependsOn[other]
-		d := Dependency{other, cmp.Or(on.Condition, Started), on.Required, on.Restart}
+		d := dependencyOn(other, c.DependsOn[other])
 		s.DependsOn = append(s.DependsOn, d)
 		first := t.addService(other)
 		if first.Awaited = first.Awaited || d.Condition == Completed; first.Replicas == 0 && d.Condition != Started {

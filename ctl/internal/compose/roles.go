@@ -1,0 +1,56 @@
+package compose
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/compose-spec/compose-go/v2/types"
+)
+
+// A Role is what `start` and `restart` must know of a service, and cannot see in its job.
+type Role struct {
+	DependsOn  []Dependency `json:"depends_on,omitempty"`
+	Profiles   []string     `json:"profiles,omitempty"`
+	NoReplicas bool         `json:"no_replicas,omitempty"` // its last `up` has scaled it to 0
+	Removed    bool         `json:"removed,omitempty"`     // it has left the file
+}
+
+// IsEnabled tells whether a command with these profiles acts on the service without naming it.
+func (r Role) IsEnabled(profiles []string) bool {
+	return !r.Removed && types.ServiceConfig{Profiles: r.Profiles}.HasProfile(profiles)
+}
+
+// RolesIn returns the roles that a file gives to the services that were started.
+func (s *Store) RolesIn(project *types.Project) map[string]Role {
+	roles, defined := map[string]Role{}, project.AllServices()
+	for _, name := range s.Services {
+		config, found := defined[name]
+		role := Role{Profiles: config.Profiles, NoReplicas: s.Roles[name].NoReplicas, Removed: !found}
+		for _, other := range slices.Sorted(maps.Keys(config.DependsOn)) {
+			role.DependsOn = append(role.DependsOn, dependencyOn(other, config.DependsOn[other]))
+		}
+		roles[name] = role
+	}
+	return roles
+}
+
+func dependencyOn(service string, d types.ServiceDependency) Dependency {
+	return Dependency{service, cmp.Or(d.Condition, Started), d.Required, d.Restart}
+}
+
+// CameFrom tells whether the last `up` has read its file from the same directory.
+func (s *Store) CameFrom(project *types.Project) bool {
+	return s.From == onThisMachine(realPath(project.WorkingDir))
+}
+
+func (c *Changes) rememberRoles() {
+	roles := c.store.RolesIn(c.app.project)
+	for _, s := range c.services {
+		if role := roles[s.Name]; !s.oneOff {
+			role.NoReplicas = s.Replicas == 0
+			roles[s.Name] = role
+		}
+	}
+	c.store.Roles = roles
+}
