@@ -204,8 +204,9 @@ func (c composeCall) load(ctx context.Context) (project, selected *types.Project
 // translate returns the whole app, and the services that load selects.
 func (c composeCall) translate(ctx context.Context) (app *compose.App, chosen []*compose.Service, err error) {
 	project, selected, err := c.load(ctx)
+	var live map[string]*jobspec.Spec
 	if err == nil && c.oneOff != nil {
-		err = c.oneOff.Override(project, c.args[0])
+		live, err = c.adaptToOneOff(project)
 	}
 	if err != nil {
 		return nil, nil, err
@@ -227,6 +228,9 @@ func (c composeCall) translate(ctx context.Context) (app *compose.App, chosen []
 		if _, ok := selected.Services[s.Name]; ok {
 			chosen = append(chosen, s)
 		}
+	}
+	if c.oneOff != nil {
+		app.ForOneOff(c.args[0], chosen, live)
 	}
 	return app, chosen, nil
 }

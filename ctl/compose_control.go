@@ -6,7 +6,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -60,28 +60,22 @@ func composeTimeoutFlags(fs *flag.FlagSet, o *composeOptions) {
 }
 
 // withSteps locks the project, and calls do with a step for each service that has a job, after its dependencies.
-// Without a Compose file the order is that of their first start.
-func (c composeCall) withSteps(ctx context.Context, do func(*composeProject, []*composeStep) error) error {
-	name, dependencies := c.source.Name, map[string][]compose.Dependency{}
-	if project, _, err := compose.Load(ctx, c.source); err == nil {
-		name = project.Name
-		for service, config := range project.AllServices() {
-			for _, other := range slices.Sorted(maps.Keys(config.DependsOn)) {
-				d := config.DependsOn[other]
-				dependencies[service] = append(dependencies[service], compose.Dependency{
-					Service: other, Condition: cmp.Or(d.Condition, compose.Started), Required: d.Required,
-					Restart: d.Restart,
-				})
-			}
-		}
-	} else if name == "" || len(c.source.Files) > 0 {
+func (c composeCall) withSteps(
+	ctx context.Context, lock func(*composeProject, context.Context) (func(), error),
+	do func(*composeProject, []*composeStep) error,
+) error {
+	name := c.source.Name
+	file, _, err := compose.Load(ctx, c.source)
+	if err == nil {
+		name = file.Name
+	} else if !c.hasOnlyName() {
 		return err
 	}
 	p, err := openComposeProject(c.Env, name)
 	if err != nil {
 		return err
 	}
-	unlock, err := p.lock(ctx)
+	unlock, err := lock(p, ctx)
 	if err != nil {
 		return err
 	}
@@ -93,11 +87,20 @@ func (c composeCall) withSteps(ctx context.Context, do func(*composeProject, []*
 	if err != nil {
 		return err
 	}
-	return do(p, orderSteps(jobs, dependencies))
+	roles, profiles := p.store.Roles, c.source.Profiles
+	if file != nil && (!c.hasOnlyName() || p.store.CameFrom(file)) {
+		roles, profiles = p.store.RolesIn(file), file.Profiles
+	} else if len(profiles) == 0 {
+		profiles = strings.Split(os.Getenv("COMPOSE_PROFILES"), ",")
+	}
+	return do(p, orderSteps(jobs, roles, profiles))
 }
 
+// hasOnlyName is true for -p without -f. A Compose file that is found then may be another project's.
+func (c composeCall) hasOnlyName() bool { return c.source.Name != "" && len(c.source.Files) == 0 }
+
 // orderSteps leaves out the dependencies on services without a job, and one that would close a cycle.
-func orderSteps(jobs []*composeJob, dependencies map[string][]compose.Dependency) (steps []*composeStep) {
+func orderSteps(jobs []*composeJob, roles map[string]compose.Role, profiles []string) (steps []*composeStep) {
 	left := map[string]*composeJob{}
 	for _, j := range jobs {
 		left[j.service] = j
@@ -110,14 +113,20 @@ func orderSteps(jobs []*composeJob, dependencies map[string][]compose.Dependency
 		}
 		delete(left, service)
 		s := &compose.Service{Name: service, Job: filepath.Base(j.dir), Replicas: j.Desired}
-		for _, d := range dependencies[service] {
+		role, known := roles[service]
+		s.Awaited = !known && j.Phase == "succeeded" // release 0.13 has started it, perhaps as a migration
+		if role.NoReplicas && j.ended() {
+			s.Replicas = 0
+		}
+		for _, d := range role.DependsOn {
 			add(d.Service)
 			if other := stepOf(steps, d.Service); other != nil {
 				other.Awaited = other.Awaited || d.Condition == compose.Completed
 				s.DependsOn = append(s.DependsOn, d)
 			}
 		}
-		steps = append(steps, &composeStep{Service: s, keepsSpec: true})
+		disabled := !role.IsEnabled(profiles)
+		steps = append(steps, &composeStep{Service: s, spec: j.spec, keepsSpec: true, disabled: disabled})
 	}
 	for _, j := range jobs {
 		add(j.service)
@@ -130,8 +139,13 @@ func (c composeCall) names(service string) bool {
 	return len(c.args) == 0 || slices.Contains(c.args, service)
 }
 
+// selects is names for the commands that start tasks. Those act on a disabled service only if it is named.
+func (c composeCall) selects(s *composeStep) bool {
+	return c.names(s.Name) && (len(c.args) > 0 || !s.disabled)
+}
+
 func composeStop(ctx context.Context, c composeCall) error {
-	return c.withSteps(ctx, func(p *composeProject, steps []*composeStep) error {
+	return c.withSteps(ctx, (*composeProject).lockIfFree, func(p *composeProject, steps []*composeStep) error {
 		steps = slices.DeleteFunc(steps, func(s *composeStep) bool { return !c.names(s.Name) })
 		slices.Reverse(steps)
 		for _, s := range steps {
@@ -139,6 +153,11 @@ func composeStop(ctx context.Context, c composeCall) error {
 				return err
 			}
 			s.action = "stopped"
+		}
+		for _, j := range p.liveOneOffs() {
+			if name := filepath.Base(j.dir); c.names(j.service) {
+				c.warn(fmt.Sprintf("the job %s of `run` goes on; end it with `dcctl job stop %[1]s`", name))
+			}
 		}
 		return c.printSteps(steps)
 	})
@@ -165,16 +184,17 @@ func (c composeCall) stopService(ctx context.Context, p *composeProject, service
 }
 
 func composeStart(ctx context.Context, c composeCall) error {
-	return c.withSteps(ctx, func(p *composeProject, steps []*composeStep) error {
+	return c.withSteps(ctx, (*composeProject).lock, func(p *composeProject, steps []*composeStep) error {
 		if len(steps) == 0 {
 			return fmt.Errorf("the project %s has no jobs; make them with `dcctl compose up`", p.name)
 		}
 		wanted := map[string]bool{}
 		for _, s := range slices.Backward(steps) {
-			wanted[s.Name] = wanted[s.Name] || c.names(s.Name)
+			wanted[s.Name] = wanted[s.Name] || c.selects(s)
 			s.Awaited = s.Awaited && !slices.Contains(c.args, s.Name) // it runs again if it is named
 			for _, d := range s.DependsOn {
-				wanted[d.Service] = wanted[d.Service] || wanted[s.Name]
+				needed := d.Required || !stepOf(steps, d.Service).disabled
+				wanted[d.Service] = wanted[d.Service] || wanted[s.Name] && needed
 			}
 		}
 		return c.rollAndPrint(ctx, p, slices.DeleteFunc(steps, func(s *composeStep) bool { return !wanted[s.Name] }))
@@ -182,14 +202,14 @@ func composeStart(ctx context.Context, c composeCall) error {
 }
 
 func composeRestart(ctx context.Context, c composeCall) error {
-	return c.withSteps(ctx, func(p *composeProject, all []*composeStep) error {
+	return c.withSteps(ctx, (*composeProject).lock, func(p *composeProject, all []*composeStep) error {
 		var steps []*composeStep
 		for _, s := range all {
 			// As in Docker, only a dependency with restart: true is waited for.
 			s.DependsOn = slices.DeleteFunc(s.DependsOn, func(d compose.Dependency) bool {
 				return !d.Restart || stepOf(steps, d.Service) == nil
 			})
-			if c.names(s.Name) || len(s.DependsOn) > 0 && !c.noDeps {
+			if c.selects(s) || len(s.DependsOn) > 0 && !c.noDeps && !s.disabled {
 				s.mustRestart, steps = true, append(steps, s)
 			}
 		}

@@ -17,15 +17,12 @@ func composeDown(ctx context.Context, c composeCall) error {
 		return usagef("compose down takes no arguments; stop one service with `dcctl job stop PROJECT-SERVICE`")
 	}
 	// With a name, the file is needed only to tell which volumes to delete.
-	file, _, err := compose.Load(ctx, c.source)
+	file, _, unreadable := compose.Load(ctx, c.source)
 	name := c.source.Name
-	switch {
-	case err == nil:
+	if unreadable == nil {
 		name = file.Name
-	case name == "":
-		return fmt.Errorf("%w\nThis command needs only the project's name, which -p gives", err)
-	case c.volumes && !errors.Is(err, compose.ErrNoFile):
-		return fmt.Errorf("%w\nThe file says which volumes to delete; to delete all, run this where there is none", err)
+	} else if name == "" {
+		return fmt.Errorf("%w\nThis command needs only the project's name, which -p gives", unreadable)
 	}
 	p, err := openComposeProject(c.Env, name)
 	if err != nil {
@@ -43,8 +40,16 @@ func composeDown(ctx context.Context, c composeCall) error {
 	if file != nil {
 		p.store.Disown(file)
 	}
+	if c.hasOnlyName() {
+		file, unreadable = nil, nil
+	}
 	removed := &table{columns: []string{"removed", "name"}}
-	if err = p.remove(ctx, removed); err == nil && c.volumes {
+	switch err = p.remove(ctx, removed); {
+	case err != nil || !c.volumes:
+	case unreadable != nil:
+		err = fmt.Errorf("%w\nNo volume was deleted, because the file says which; to delete all, leave out -f",
+			unreadable)
+	default:
 		deleted, kept := p.store.Deletable(file, c.removeOrphans)
 		for _, source := range kept {
 			c.warn(source + " was not deleted, because no enabled service of the file has it")

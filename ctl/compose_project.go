@@ -46,14 +46,28 @@ func openComposeProject(env *Env, name string) (*composeProject, error) {
 
 // lock waits for other commands that change the project, and reads what they have left.
 func (p *composeProject) lock(ctx context.Context) (unlock func(), err error) {
+	return p.lockOr(ctx, func(f *os.File) error {
+		fmt.Fprintln(p.Stderr, "dcctl: waiting for another command that changes the project")
+		return flock(ctx, f, unix.LOCK_EX)
+	})
+}
+
+// lockIfFree is for `stop`, which changes no state of the project, and must be able to end what `up` waits for.
+func (p *composeProject) lockIfFree(ctx context.Context) (unlock func(), err error) {
+	return p.lockOr(ctx, func(*os.File) error {
+		fmt.Fprint(p.Stderr, "dcctl: ", warningPrefix,
+			"another command is changing the project, and may start services after this one\n")
+		return nil
+	})
+}
+
+func (p *composeProject) lockOr(ctx context.Context, ifHeld func(*os.File) error) (unlock func(), err error) {
 	f, err := p.store.LockFile()
 	if err != nil {
 		return nil, err
 	}
 	if err = flock(ctx, f, unix.LOCK_EX|unix.LOCK_NB); errors.Is(err, unix.EWOULDBLOCK) {
-		p.showLine("waiting for another command that changes the project")
-		defer p.showLine("")
-		err = flock(ctx, f, unix.LOCK_EX)
+		err = ifHeld(f)
 	}
 	if err == nil {
 		err = p.store.Read()

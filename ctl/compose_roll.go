@@ -20,6 +20,7 @@ type composeStep struct {
 	keepsSpec   bool // its job runs again with the spec that it has
 	mustRestart bool // its tasks are replaced even if nothing has changed
 	onlyWaits   bool // for its dependencies, as the service of `run` does
+	disabled    bool // it has left the file, or its profile is not selected
 
 	replaced bool        // it gets new tasks in place of earlier ones
 	action   string      // what was done about it; empty while it waits for others
@@ -37,6 +38,7 @@ func stepOf(steps []*composeStep, service string) *composeStep {
 }
 
 func (c composeCall) rollAndPrint(ctx context.Context, p *composeProject, steps []*composeStep) error {
+	c.warnOfOneOffs(p, steps)
 	if err := c.roll(ctx, p, steps); err != nil {
 		return err
 	}

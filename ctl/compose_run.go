@@ -13,6 +13,8 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/compose-spec/compose-go/v2/types"
+
 	"missingos/ctl/internal/compose"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc/retry"
@@ -112,7 +114,13 @@ func (c composeCall) submitOneOff(ctx context.Context) (p *composeProject, dir s
 		return nil, "", err
 	}
 	own.onlyWaits = true
-	if err := c.roll(ctx, p, steps); err != nil {
+	err = c.roll(ctx, p, steps)
+	for _, s := range steps {
+		if s.action == "updated" || s.action == "restarted" {
+			fmt.Fprintf(c.Stderr, "dcctl: the dependency %s was %s\n", s.Name, s.action)
+		}
+	}
+	if err != nil {
 		return nil, "", err
 	}
 	c.warnOfSharing(p, spec)
@@ -125,6 +133,28 @@ func (c composeCall) submitOneOff(ctx context.Context) (p *composeProject, dir s
 	return p, dir, err
 }
 
+// adaptToOneOff applies the flags of `run`, and gives the running services the counts that they have. It returns their
+// specs by their names.
+func (c composeCall) adaptToOneOff(project *types.Project) (map[string]*jobspec.Spec, error) {
+	p, err := openComposeProject(c.Env, project.Name)
+	if err != nil {
+		return nil, err
+	}
+	jobs, err := p.serviceJobs(nil)
+	if err != nil {
+		return nil, err
+	}
+	live := map[string]*jobspec.Spec{}
+	for _, j := range slices.DeleteFunc(jobs, (*composeJob).ended) {
+		live[j.service] = j.parsed
+		if s, enabled := project.Services[j.service]; enabled && j.Type != "system" {
+			s.SetScale(j.Desired)
+			project.Services[j.service] = s
+		}
+	}
+	return live, c.oneOff.Override(project, c.args[0])
+}
+
 // withSmallReservation keeps the limits. A quota of memory forbids the result.
 func withSmallReservation(s jobspec.Spec) *jobspec.Spec {
 	s.Limit[work.Memory] = s.MemoryLimit()
@@ -133,14 +163,35 @@ func withSmallReservation(s jobspec.Spec) *jobspec.Spec {
 }
 
 func (c composeCall) warnOfSharing(p *composeProject, oneOff *jobspec.Spec) {
-	j, _ := p.job(c.args[0])
-	if j == nil || !j.ours || j.ended() {
-		return
+	jobs, _ := p.serviceJobs(nil)
+	for _, j := range jobs {
+		if shared := compose.SharedDirectories(oneOff, j.parsed); len(shared) > 0 && !j.ended() {
+			c.warn(fmt.Sprintf("%s is running, and shares %s with this command as with another machine; for sockets "+
+				"or SQLite there, use `dcctl compose exec`, or a disk", j.service, strings.Join(shared, ", ")))
+		}
 	}
-	if shared := compose.SharedDirectories(oneOff, j.parsed); len(shared) > 0 {
-		c.warn(fmt.Sprintf("%s is running, and shares %s with this command as with another machine; "+
-			"for sockets or SQLite there, use `dcctl compose exec`, or a disk", j.service, strings.Join(shared, ", ")))
+}
+
+// warnOfOneOffs names the running jobs of `run` that write to the exclusive volumes of services that are to run.
+func (c composeCall) warnOfOneOffs(p *composeProject, steps []*composeStep) {
+	for _, oneOff := range p.liveOneOffs() {
+		for _, s := range steps {
+			spec, err := jobspec.Parse(s.spec)
+			if err != nil || s.Replicas == 0 {
+				continue
+			}
+			if shared := compose.SharedDirectories(oneOff.parsed, spec); len(shared) > 0 {
+				c.warn(fmt.Sprintf("the job %s of `run` writes to %s, so %s is not the only writer; end it with "+
+					"`dcctl job stop %[1]s`", filepath.Base(oneOff.dir), strings.Join(shared, ", "), s.Name))
+			}
+		}
 	}
+}
+
+// liveOneOffs is for warnings, and ignores errors.
+func (p *composeProject) liveOneOffs() []*composeJob {
+	jobs, _ := p.oneOffs(p.store.Services)
+	return slices.DeleteFunc(jobs, (*composeJob).ended)
 }
 
 // awaitOneOff returns when the task has started. A detached one may have ended already.
