@@ -27,6 +27,9 @@ type forker struct {
 
 	mu      sync.Mutex // held across a fork, so that a child is known before it is reaped
 	waiters map[int]chan unix.WaitStatus
+	// orphans is nil unless runtimes are detaching; see keepOrphans.
+	orphans   map[int]unix.WaitStatus
+	detaching int
 
 	reaping sync.Mutex // held by whoever waits for children
 
@@ -208,6 +211,8 @@ func (f *forker) reap(first int) unix.WaitStatus {
 			if ended := f.waiters[pid]; ended != nil {
 				ended <- ws
 				delete(f.waiters, pid)
+			} else if f.orphans != nil {
+				f.orphans[pid] = ws
 			}
 			if f.mu.Unlock(); pid == first {
 				return ws

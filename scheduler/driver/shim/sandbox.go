@@ -142,6 +142,12 @@ func (b *builder) host(s *shim) {
 	} else {
 		b.mount("/sys", root+"/sys", "", unix.MS_BIND, "")
 	}
+	// Recent versions of crun ignore a container's AppArmor profile unless this directory exists.
+	const appArmor = "/sys/kernel/security/apparmor"
+	if s.Runtime != nil && unix.Access(appArmor, unix.F_OK) == nil {
+		b.mount("dc", root+filepath.Dir(appArmor), "tmpfs", unix.MS_NOEXEC, "mode=755")
+		b.mkdir(0o755, root+appArmor)
+	}
 	b.cgroups(s.CgroupView)
 	b.resolver(s)
 	b.do("hide", "mounts of /dc", hideTrees)

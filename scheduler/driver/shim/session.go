@@ -52,8 +52,16 @@ func (s *shim) spawn(r *Session, stdio []int) (c child, err error) {
 		}
 		command = s.runtime("exec", "--pid-file", c.pidFile, "--process", c.pidFile+".json", "task")
 	}
+	detached := s.Runtime != nil && s.detaches(r)
+	if detached {
+		command = slices.Insert(command, len(command)-1, "--detach")
+		defer s.forker.keepOrphans()()
+	}
 	defer s.raiseOOMScore()()
 	c.pid, c.ended, err = s.forker.forkWith(command, env, stdio, r.Terminal != nil)
+	if detached && err == nil {
+		c.ended = s.forker.followDetached(c)
+	}
 	return c, err
 }
 
@@ -67,6 +75,10 @@ func (c child) release() {
 func (c child) leaders() []int {
 	digits, _ := os.ReadFile(c.pidFile)
 	if inner, _ := strconv.Atoi(string(digits)); inner > 1 {
+		// crun starts a detached command in the session of a process that has ended.
+		if session, _ := unix.Getsid(inner); session > 1 && session != inner && session != c.pid {
+			return []int{inner, session, c.pid}
+		}
 		return []int{inner, c.pid}
 	}
 	return []int{c.pid}
