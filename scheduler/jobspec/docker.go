@@ -202,10 +202,8 @@ func (s *Spec) checkPlainMounts() error {
 		if v.NoCopy {
 			return errors.New("no-copy needs docker: true")
 		}
-		for _, reserved := range reservedTargets {
-			if Overlap(v.Target, reserved) {
-				return fmt.Errorf("%.80s: the target overlaps %s, which the sandbox provides", v.Target, reserved)
-			}
+		if err := checkTarget(v.Target); err != nil {
+			return fmt.Errorf("%.80s: %w", v.Target, err)
 		}
 		for _, other := range s.Volumes[:i] {
 			if Overlap(v.Target, other.Target) {

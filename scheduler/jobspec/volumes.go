@@ -152,7 +152,7 @@ func (s *Spec) addVolume(v Volume) error {
 		return fmt.Errorf("more than %d (MaxVolumes), or %d with docker (MaxDockerVolumes)",
 			MaxVolumes, MaxDockerVolumes)
 	}
-	if err := cmp.Or(checkTarget(v.Target), v.checkSource()); err != nil {
+	if err := cmp.Or(checkTargetBy(Within, v.Target), v.checkSource()); err != nil {
 		return fmt.Errorf("%.80s: %w", v.Target, err)
 	}
 	if v.Target = path.Clean(v.Target); v.Source != "" {
@@ -180,7 +180,10 @@ func checkVolumePath(what, p string) error {
 	return nil
 }
 
-func checkTarget(target string) error {
+func checkTarget(target string) error { return checkTargetBy(Overlap, target) }
+
+// checkTargetBy takes the rule by which a target conflicts with one of the reservedTargets.
+func checkTargetBy(conflicts func(target, reserved string) bool, target string) error {
 	if !path.IsAbs(target) {
 		return errors.New("the target must be an absolute path")
 	}
@@ -188,7 +191,7 @@ func checkTarget(target string) error {
 		return errors.New("the target cannot be the root directory; use image for that")
 	}
 	for _, reserved := range reservedTargets {
-		if Within(path.Clean(target), reserved) {
+		if conflicts(path.Clean(target), reserved) {
 			return fmt.Errorf("the target overlaps %s, which the sandbox provides", reserved)
 		}
 	}
