@@ -144,3 +144,19 @@ func TestSessionsEndClearly(t *testing.T) {
 		last.fails(dc.Stale, "the task has ended")
 	})
 }
+
+func TestATerminalInAContainerLosesNoOutputAndEndsWithItsCommand(t *testing.T) {
+	ways(t, inImage, func(r *rig) {
+		for _, directives := range []string{"docker=true", ""} {
+			p := r.up(directives, idleScript)
+			for range 5 {
+				r.session(p, onTerminal("bash", "-c", "printf '%099999d' 7; exit 3")).exits(3, "07")
+			}
+			r.session(p, onTerminal("bash", "-c", "trap '' HUP; sleep 1000 <&- >&- 2>&- & exit 4")).exits(4, "")
+			u := r.session(p, onTerminal("absent"))
+			if err := u.wait(); err != nil || u.exit == 0 || !strings.Contains(u.screen, "absent") {
+				r.Errorf("a missing command gives status %d, %q and %v", u.exit, u.screen, err)
+			}
+		}
+	})
+}

@@ -39,11 +39,12 @@ func (r *Session) environment(task []string) []string {
 type child struct {
 	pid     int
 	ended   chan unix.WaitStatus
-	pidFile string // where the runtime of an image writes the pid of the command itself
+	left    chan struct{} // see followDetached
+	pidFile string        // where the runtime of an image writes the pid of the command itself
 }
 
 // spawn starts a command as the task's first process was started. The child must be released, also after an error.
-func (s *shim) spawn(r *Session, stdio []int) (c child, err error) {
+func (s *shim) spawn(r *Session, stdio []int, detachOptions ...string) (c child, err error) {
 	command, env := r.Command, r.environment(s.Env)
 	if s.Runtime != nil {
 		c.pidFile = fmt.Sprintf("%s/pid.%d", bundlePath, Now())
@@ -52,15 +53,15 @@ func (s *shim) spawn(r *Session, stdio []int) (c child, err error) {
 		}
 		command = s.runtime("exec", "--pid-file", c.pidFile, "--process", c.pidFile+".json", "task")
 	}
-	detached := s.Runtime != nil && s.detaches(r)
+	detached := s.detaches(r)
 	if detached {
-		command = slices.Insert(command, len(command)-1, "--detach")
+		command = slices.Insert(command, len(command)-1, append(detachOptions, "--detach")...)
 		defer s.forker.keepOrphans()()
 	}
 	defer s.raiseOOMScore()()
-	c.pid, c.ended, err = s.forker.forkWith(command, env, stdio, r.Terminal != nil)
+	c.pid, c.ended, err = s.forker.forkWith(command, env, stdio, r.Terminal != nil && !detached)
 	if detached && err == nil {
-		c.ended = s.forker.followDetached(c)
+		c.ended, c.left = s.forker.followDetached(c)
 	}
 	return c, err
 }
@@ -132,6 +133,9 @@ func (s *shim) startSession(conn *Conn, r *Session, fds []int) (child, error) {
 			defer closeAll([]int{master, slave})
 			masters, fds = []int{master}, append([]int{slave, slave, slave}, fds...)
 		}
+	}
+	if len(masters) > 0 && !r.Debugger && s.detaches(r) {
+		return s.startDetachedTerminal(conn, r, masters[0], fds)
 	}
 	if err := cmp.Or(err, conn.Send(struct{}{}, masters...)); err != nil {
 		return child{}, err
