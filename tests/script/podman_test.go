@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -81,8 +82,8 @@ var listedDifferences = map[string]string{
 var dockerDecides = map[string]string{
 	// Additions of podman. Docker sets TERM only with a terminal.
 	`\S+ (env\.(TERM|container)|.*/run/(\.containerenv|podman-init).*|mount\./sys/(dev/block|fs/selinux))`: absent,
-	`\S+ status\.Sig(Blk|Ign)`: "0+",
-	`uid env\.HOME`:            "/", // podman makes up an account
+	`\S+ status\.Sig(Blk|Ign)`: ".*0000", // some above 16 are inherited from what runs the test, such as make
+	`uid env\.HOME`:            "/",      // podman makes up an account
 	// The default specification and the seccomp profile of moby.
 	`\S+ file\./`:                              "40755 0:0",
 	`\S+ mount\./dev\.noexec`:                  "false",
@@ -199,6 +200,7 @@ func (p *probeRun) run(program string, args ...string) string {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Dir, cmd.SysProcAttr, cmd.WaitDelay = p.dir, newSession(), time.Minute
+	cmd.SysProcAttr.Credential = &syscall.Credential{} // a task would get root's further groups
 	cmd.Env = append(cmd.Environ(), "DC_DIR="+p.cluster.Dir, "DC_MOUNT="+p.cluster.Mount(1),
 		"CONTAINERS_CONF="+p.dir+"/containers.conf")
 	out, err := cmd.CombinedOutput()
