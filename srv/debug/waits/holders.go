@@ -1,6 +1,7 @@
 package waits
 
 import (
+	"cmp"
 	"context"
 	"path"
 	"slices"
@@ -71,6 +72,11 @@ func (c *sampler) relatives(ctx context.Context, s *host.Sample) []int {
 		}
 	}
 	return pids
+}
+
+// oldestFirst sorts the processes of a task, also if pids have wrapped around once since its shim started.
+func oldestFirst(pids []int, shim int) []int {
+	return slices.SortedFunc(slices.Values(pids), func(a, b int) int { return cmp.Compare(uint(a-shim), uint(b-shim)) })
 }
 
 func hasThread(s *host.Sample, id uint32) bool {

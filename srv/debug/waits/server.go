@@ -83,7 +83,7 @@ func (s *Server) newSampler(who dc.Principal, tasks []*driver.Process) *sampler 
 		networks: map[string]map[uint64]*waitspb.Socket{},
 	}
 	for _, t := range s.Node.Driver.Running() {
-		c.pids[t] = slices.Sorted(slices.Values(t.PIDs()))
+		c.pids[t] = oldestFirst(t.PIDs(), t.ShimPID())
 		for _, pid := range c.pids[t] {
 			c.taskOf[pid] = t
 		}
