@@ -171,7 +171,7 @@ func (s *composeStep) start(ctx context.Context, p *composeProject, old *compose
 // update changes a live job. It counts the versions itself, because an update may be rolled back at once.
 func (s *composeStep) update(ctx context.Context, p *composeProject, old *composeJob) error {
 	s.action, s.version, s.replaced = "unchanged", old.Version, !s.hasTasksOf(old)
-	// A halted update keeps the old version in the tasks that it has not reached, and gives it to added ones.
+	// A halted update keeps the old version in the tasks that it has not reached.
 	halted := old.Update == "halted" && (old.Outdated > 0 || !s.isLike(old)) && !s.keepsSpec
 	if !s.replaced && (s.mustRestart || halted) {
 		s.action, s.version, s.replaced = "restarted", s.version+1, true

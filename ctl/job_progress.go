@@ -50,8 +50,7 @@ func (s *jobStatus) isOverdue(dir string, waited time.Duration) bool {
 	}
 	text, _ := os.ReadFile(dir + "/spec.yaml")
 	spec, err := jobspec.Parse(text)
-	return err == nil && waited > spec.Update.Deadline &&
-		(s.Update == "done" || spec.Docker.Enabled && !spec.Update.Rollback)
+	return err == nil && waited > spec.Update.Deadline && (s.Update == "done" || spec.ForwardOnly())
 }
 
 func (s *jobStatus) String() string {

@@ -64,10 +64,8 @@ func (s *Service) targets() []string {
 
 // mountInside returns a target below dir, or "".
 func (s *Service) mountInside(dir string) string {
-	for _, target := range s.targets() {
-		if target != dir && jobspec.Within(target, dir) {
-			return target
-		}
+	if covered := s.coveredIn(dir); len(covered) > 0 {
+		return dir + covered[0]
 	}
 	return ""
 }

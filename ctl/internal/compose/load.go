@@ -21,9 +21,6 @@ type Source struct {
 	Name, Dir                 string
 }
 
-// ErrNoFile says that a [Source] names no file, and that none was found.
-var ErrNoFile = errors.New("there is no compose.yaml here or in a directory above; name a file with -f")
-
 // Load reads a project, with the variables of this process and of its .env file. It is not safe for concurrent use,
 // because the library gives its warnings to a global logger.
 func Load(ctx context.Context, src Source) (project *types.Project, warnings []string, err error) {
@@ -40,7 +37,7 @@ func Load(ctx context.Context, src Source) (project *types.Project, warnings []s
 		return nil, nil, err
 	}
 	if len(options.ConfigPaths) == 0 {
-		return nil, nil, ErrNoFile
+		return nil, nil, errors.New("there is no compose.yaml here or in a directory above; name a file with -f")
 	}
 	if project, err = options.LoadProject(ctx); err != nil {
 		return nil, warnings, fmt.Errorf("%s: %w", strings.Join(options.ConfigPaths, ", "), err)
