@@ -8542,8 +8542,11 @@ type DataPermitRequest struct {
 	Block   []byte                 `protobuf:"bytes,6,opt,name=block,proto3" json:"block,omitempty"` // if set, the file must have this block at file_off
 	FileOff int64                  `protobuf:"varint,7,opt,name=file_off,json=fileOff,proto3" json:"file_off,omitempty"`
 	// The extent at file_off must cover these bytes of the block, as far as the block has them.
-	BlockOff      int64  `protobuf:"varint,8,opt,name=block_off,json=blockOff,proto3" json:"block_off,omitempty"`
-	BlockLen      uint32 `protobuf:"varint,9,opt,name=block_len,json=blockLen,proto3" json:"block_len,omitempty"`
+	BlockOff int64  `protobuf:"varint,8,opt,name=block_off,json=blockOff,proto3" json:"block_off,omitempty"`
+	BlockLen uint32 `protobuf:"varint,9,opt,name=block_len,json=blockLen,proto3" json:"block_len,omitempty"`
+	// With a hold in the header, a permission to read comes with leases, and with extents of this part of the file.
+	ExtentsFrom   int64  `protobuf:"varint,10,opt,name=extents_from,json=extentsFrom,proto3" json:"extents_from,omitempty"`
+	ExtentsTo     int64  `protobuf:"varint,11,opt,name=extents_to,json=extentsTo,proto3" json:"extents_to,omitempty"`
 	Snapshot      uint64 `protobuf:"varint,45,opt,name=snapshot,proto3" json:"snapshot,omitempty"` // 0: the live file
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8642,6 +8645,20 @@ func (x *DataPermitRequest) GetBlockLen() uint32 {
 	return 0
 }
 
+func (x *DataPermitRequest) GetExtentsFrom() int64 {
+	if x != nil {
+		return x.ExtentsFrom
+	}
+	return 0
+}
+
+func (x *DataPermitRequest) GetExtentsTo() int64 {
+	if x != nil {
+		return x.ExtentsTo
+	}
+	return 0
+}
+
 func (x *DataPermitRequest) GetSnapshot() uint64 {
 	if x != nil {
 		return x.Snapshot
@@ -8650,8 +8667,14 @@ func (x *DataPermitRequest) GetSnapshot() uint64 {
 }
 
 type DataPermitReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Path          []byte                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Path  []byte                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	// But for changes of the policy, the permission holds while the leases on these inodes do, and for lasts_ms at most.
+	Grant         *DataGrant    `protobuf:"bytes,2,opt,name=grant,proto3" json:"grant,omitempty"`
+	DependsOn     []uint64      `protobuf:"varint,3,rep,packed,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty"`
+	LastsMs       int64         `protobuf:"varint,4,opt,name=lasts_ms,json=lastsMs,proto3" json:"lasts_ms,omitempty"`
+	OnlyPath      bool          `protobuf:"varint,5,opt,name=only_path,json=onlyPath,proto3" json:"only_path,omitempty"` // the policy judges the file by path alone
+	Extents       []*DataExtent `protobuf:"bytes,6,rep,name=extents,proto3" json:"extents,omitempty"`                    // without nodes; the last ones may be missing
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8689,6 +8712,41 @@ func (*DataPermitReply) Descriptor() ([]byte, []int) {
 func (x *DataPermitReply) GetPath() []byte {
 	if x != nil {
 		return x.Path
+	}
+	return nil
+}
+
+func (x *DataPermitReply) GetGrant() *DataGrant {
+	if x != nil {
+		return x.Grant
+	}
+	return nil
+}
+
+func (x *DataPermitReply) GetDependsOn() []uint64 {
+	if x != nil {
+		return x.DependsOn
+	}
+	return nil
+}
+
+func (x *DataPermitReply) GetLastsMs() int64 {
+	if x != nil {
+		return x.LastsMs
+	}
+	return 0
+}
+
+func (x *DataPermitReply) GetOnlyPath() bool {
+	if x != nil {
+		return x.OnlyPath
+	}
+	return false
+}
+
+func (x *DataPermitReply) GetExtents() []*DataExtent {
+	if x != nil {
+		return x.Extents
 	}
 	return nil
 }
@@ -9447,7 +9505,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13BlockCollectRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"-\n" +
 	"\x11BlockCollectReply\x12\x18\n" +
-	"\adeleted\x18\x01 \x01(\x03R\adeleted\"\x9b\x02\n" +
+	"\adeleted\x18\x01 \x01(\x03R\adeleted\"\xdd\x02\n" +
 	"\x11DataPermitRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x14\n" +
@@ -9457,10 +9515,20 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05block\x18\x06 \x01(\fR\x05block\x12\x19\n" +
 	"\bfile_off\x18\a \x01(\x03R\afileOff\x12\x1b\n" +
 	"\tblock_off\x18\b \x01(\x03R\bblockOff\x12\x1b\n" +
-	"\tblock_len\x18\t \x01(\rR\bblockLen\x12\x1a\n" +
-	"\bsnapshot\x18- \x01(\x04R\bsnapshot\"%\n" +
+	"\tblock_len\x18\t \x01(\rR\bblockLen\x12!\n" +
+	"\fextents_from\x18\n" +
+	" \x01(\x03R\vextentsFrom\x12\x1d\n" +
+	"\n" +
+	"extents_to\x18\v \x01(\x03R\textentsTo\x12\x1a\n" +
+	"\bsnapshot\x18- \x01(\x04R\bsnapshot\"\xd1\x01\n" +
 	"\x0fDataPermitReply\x12\x12\n" +
-	"\x04path\x18\x01 \x01(\fR\x04path\",\n" +
+	"\x04path\x18\x01 \x01(\fR\x04path\x12&\n" +
+	"\x05grant\x18\x02 \x01(\v2\x10.dc.v1.DataGrantR\x05grant\x12\x1d\n" +
+	"\n" +
+	"depends_on\x18\x03 \x03(\x04R\tdependsOn\x12\x19\n" +
+	"\blasts_ms\x18\x04 \x01(\x03R\alastsMs\x12\x1b\n" +
+	"\tonly_path\x18\x05 \x01(\bR\bonlyPath\x12+\n" +
+	"\aextents\x18\x06 \x03(\v2\x11.dc.v1.DataExtentR\aextents\",\n" +
 	"\x12DataAncestorsReply\x12\x16\n" +
 	"\x06inodes\x18\x01 \x03(\fR\x06inodes*\xb7\x01\n" +
 	"\n" +
@@ -9815,161 +9883,163 @@ var file_data_service_proto_depIdxs = []int32{
 	124, // 100: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
 	124, // 101: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
 	124, // 102: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
-	11,  // 103: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
-	12,  // 104: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
-	13,  // 105: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
-	15,  // 106: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
-	17,  // 107: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
-	45,  // 108: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
-	45,  // 109: dc.v1.Data.Reclaimable:input_type -> dc.v1.DataTallyRequest
-	49,  // 110: dc.v1.Data.Written:input_type -> dc.v1.DataWrittenRequest
-	126, // 111: dc.v1.Data.Changes:input_type -> dc.v1.DataChangesRequest
-	12,  // 112: dc.v1.Data.Lineage:input_type -> dc.v1.DataStatRequest
-	12,  // 113: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
-	22,  // 114: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
-	12,  // 115: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
-	26,  // 116: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
-	55,  // 117: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
-	57,  // 118: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
-	59,  // 119: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
-	59,  // 120: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
-	60,  // 121: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
-	61,  // 122: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
-	65,  // 123: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
-	66,  // 124: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
-	67,  // 125: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	127, // 126: dc.v1.Data.CloneTree:input_type -> dc.v1.DataCloneTreeRequest
-	64,  // 127: dc.v1.Data.ChangeDisk:input_type -> dc.v1.DataChangeDiskRequest
-	25,  // 128: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	22,  // 129: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	68,  // 130: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	70,  // 131: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	72,  // 132: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
-	74,  // 133: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	77,  // 134: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	82,  // 135: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	80,  // 136: dc.v1.Data.LastCopy:input_type -> dc.v1.DataLastCopyRequest
-	4,   // 137: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	5,   // 138: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
-	8,   // 139: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
-	86,  // 140: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	90,  // 141: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	90,  // 142: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	90,  // 143: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
-	93,  // 144: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	95,  // 145: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	38,  // 146: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
-	40,  // 147: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
-	36,  // 148: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
-	30,  // 149: dc.v1.Data.Split:input_type -> dc.v1.DataSplitRequest
-	32,  // 150: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
-	34,  // 151: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
-	42,  // 152: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
-	53,  // 153: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
-	119, // 154: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
-	12,  // 155: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
-	128, // 156: dc.v1.Data.TakeSnapshot:input_type -> dc.v1.DataSnapshotRequest
-	128, // 157: dc.v1.Data.DropSnapshot:input_type -> dc.v1.DataSnapshotRequest
-	128, // 158: dc.v1.Data.Snapshots:input_type -> dc.v1.DataSnapshotRequest
-	129, // 159: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
-	130, // 160: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
-	131, // 161: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
-	12,  // 162: dc.v1.Data.Quota:input_type -> dc.v1.DataStatRequest
-	132, // 163: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
-	133, // 164: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
-	134, // 165: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
-	97,  // 166: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	97,  // 167: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
-	99,  // 168: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	99,  // 169: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
-	101, // 170: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	103, // 171: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	105, // 172: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	107, // 173: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	109, // 174: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	113, // 175: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	115, // 176: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	117, // 177: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 178: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 179: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	16,  // 180: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	16,  // 181: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	19,  // 182: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	52,  // 183: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
-	47,  // 184: dc.v1.Data.Reclaimable:output_type -> dc.v1.DataReclaimableReply
-	50,  // 185: dc.v1.Data.Written:output_type -> dc.v1.DataWrittenReply
-	135, // 186: dc.v1.Data.Changes:output_type -> dc.v1.DataChangesReply
-	121, // 187: dc.v1.Data.Lineage:output_type -> dc.v1.DataAncestorsReply
-	21,  // 188: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	23,  // 189: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	24,  // 190: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	27,  // 191: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 192: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 193: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 194: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 195: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 196: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 197: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 198: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 199: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 200: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	136, // 201: dc.v1.Data.CloneTree:output_type -> dc.v1.DataCloneTreeReply
-	2,   // 202: dc.v1.Data.ChangeDisk:output_type -> dc.v1.DataAttrReply
-	2,   // 203: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 204: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	69,  // 205: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	71,  // 206: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	73,  // 207: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
-	75,  // 208: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	79,  // 209: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	83,  // 210: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	81,  // 211: dc.v1.Data.LastCopy:output_type -> dc.v1.DataLastCopyReply
-	10,  // 212: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	6,   // 213: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
-	9,   // 214: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
-	87,  // 215: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	92,  // 216: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	92,  // 217: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	92,  // 218: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
-	94,  // 219: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	96,  // 220: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	39,  // 221: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	41,  // 222: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	37,  // 223: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	31,  // 224: dc.v1.Data.Split:output_type -> dc.v1.DataSplitReply
-	33,  // 225: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	35,  // 226: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	43,  // 227: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	54,  // 228: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	120, // 229: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
-	121, // 230: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
-	137, // 231: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
-	137, // 232: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
-	137, // 233: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
-	20,  // 234: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
-	138, // 235: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
-	2,   // 236: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
-	139, // 237: dc.v1.Data.Quota:output_type -> dc.v1.DataQuotaReply
-	140, // 238: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
-	141, // 239: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
-	142, // 240: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
-	98,  // 241: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	98,  // 242: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
-	100, // 243: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	100, // 244: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
-	102, // 245: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	104, // 246: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	106, // 247: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	108, // 248: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	111, // 249: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	114, // 250: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	116, // 251: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	118, // 252: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	178, // [178:253] is the sub-list for method output_type
-	103, // [103:178] is the sub-list for method input_type
-	103, // [103:103] is the sub-list for extension type_name
-	103, // [103:103] is the sub-list for extension extendee
-	0,   // [0:103] is the sub-list for field type_name
+	3,   // 103: dc.v1.DataPermitReply.grant:type_name -> dc.v1.DataGrant
+	14,  // 104: dc.v1.DataPermitReply.extents:type_name -> dc.v1.DataExtent
+	11,  // 105: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
+	12,  // 106: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
+	13,  // 107: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
+	15,  // 108: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
+	17,  // 109: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
+	45,  // 110: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
+	45,  // 111: dc.v1.Data.Reclaimable:input_type -> dc.v1.DataTallyRequest
+	49,  // 112: dc.v1.Data.Written:input_type -> dc.v1.DataWrittenRequest
+	126, // 113: dc.v1.Data.Changes:input_type -> dc.v1.DataChangesRequest
+	12,  // 114: dc.v1.Data.Lineage:input_type -> dc.v1.DataStatRequest
+	12,  // 115: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
+	22,  // 116: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
+	12,  // 117: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
+	26,  // 118: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
+	55,  // 119: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
+	57,  // 120: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
+	59,  // 121: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
+	59,  // 122: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
+	60,  // 123: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
+	61,  // 124: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
+	65,  // 125: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
+	66,  // 126: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
+	67,  // 127: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
+	127, // 128: dc.v1.Data.CloneTree:input_type -> dc.v1.DataCloneTreeRequest
+	64,  // 129: dc.v1.Data.ChangeDisk:input_type -> dc.v1.DataChangeDiskRequest
+	25,  // 130: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	22,  // 131: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	68,  // 132: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	70,  // 133: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	72,  // 134: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
+	74,  // 135: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	77,  // 136: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	82,  // 137: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	80,  // 138: dc.v1.Data.LastCopy:input_type -> dc.v1.DataLastCopyRequest
+	4,   // 139: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	5,   // 140: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
+	8,   // 141: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
+	86,  // 142: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	90,  // 143: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	90,  // 144: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	90,  // 145: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
+	93,  // 146: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	95,  // 147: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	38,  // 148: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	40,  // 149: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	36,  // 150: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	30,  // 151: dc.v1.Data.Split:input_type -> dc.v1.DataSplitRequest
+	32,  // 152: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
+	34,  // 153: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
+	42,  // 154: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	53,  // 155: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	119, // 156: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
+	12,  // 157: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
+	128, // 158: dc.v1.Data.TakeSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	128, // 159: dc.v1.Data.DropSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	128, // 160: dc.v1.Data.Snapshots:input_type -> dc.v1.DataSnapshotRequest
+	129, // 161: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
+	130, // 162: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
+	131, // 163: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
+	12,  // 164: dc.v1.Data.Quota:input_type -> dc.v1.DataStatRequest
+	132, // 165: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
+	133, // 166: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
+	134, // 167: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
+	97,  // 168: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	97,  // 169: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
+	99,  // 170: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	99,  // 171: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	101, // 172: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	103, // 173: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	105, // 174: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	107, // 175: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	109, // 176: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	113, // 177: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	115, // 178: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	117, // 179: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 180: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 181: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	16,  // 182: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	16,  // 183: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	19,  // 184: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	52,  // 185: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
+	47,  // 186: dc.v1.Data.Reclaimable:output_type -> dc.v1.DataReclaimableReply
+	50,  // 187: dc.v1.Data.Written:output_type -> dc.v1.DataWrittenReply
+	135, // 188: dc.v1.Data.Changes:output_type -> dc.v1.DataChangesReply
+	121, // 189: dc.v1.Data.Lineage:output_type -> dc.v1.DataAncestorsReply
+	21,  // 190: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	23,  // 191: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	24,  // 192: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	27,  // 193: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 194: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 195: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 196: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 197: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 198: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 199: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 200: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 201: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 202: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	136, // 203: dc.v1.Data.CloneTree:output_type -> dc.v1.DataCloneTreeReply
+	2,   // 204: dc.v1.Data.ChangeDisk:output_type -> dc.v1.DataAttrReply
+	2,   // 205: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 206: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	69,  // 207: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	71,  // 208: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	73,  // 209: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
+	75,  // 210: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	79,  // 211: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	83,  // 212: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	81,  // 213: dc.v1.Data.LastCopy:output_type -> dc.v1.DataLastCopyReply
+	10,  // 214: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	6,   // 215: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
+	9,   // 216: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
+	87,  // 217: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	92,  // 218: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	92,  // 219: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	92,  // 220: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
+	94,  // 221: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	96,  // 222: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	39,  // 223: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	41,  // 224: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	37,  // 225: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	31,  // 226: dc.v1.Data.Split:output_type -> dc.v1.DataSplitReply
+	33,  // 227: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	35,  // 228: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	43,  // 229: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	54,  // 230: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	120, // 231: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
+	121, // 232: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
+	137, // 233: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
+	137, // 234: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
+	137, // 235: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
+	20,  // 236: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
+	138, // 237: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
+	2,   // 238: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
+	139, // 239: dc.v1.Data.Quota:output_type -> dc.v1.DataQuotaReply
+	140, // 240: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
+	141, // 241: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
+	142, // 242: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
+	98,  // 243: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	98,  // 244: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
+	100, // 245: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	100, // 246: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	102, // 247: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	104, // 248: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	106, // 249: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	108, // 250: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	111, // 251: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	114, // 252: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	116, // 253: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	118, // 254: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	180, // [180:255] is the sub-list for method output_type
+	105, // [105:180] is the sub-list for method input_type
+	105, // [105:105] is the sub-list for extension type_name
+	105, // [105:105] is the sub-list for extension extendee
+	0,   // [0:105] is the sub-list for field type_name
 }
 
 func init() { file_data_service_proto_init() }
