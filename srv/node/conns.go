@@ -25,6 +25,8 @@ const (
 
 	streamWindow = 4 << 20 // bytes that may be under way on a stream
 	connWindow   = 16 << 20
+
+	writeBufferBytes = 256 * dc.KiB // a frame of a block; a connection has the buffer only while it writes
 )
 
 // conns holds one connection to every node that is talked to, and serves this node's own calls in process.
@@ -111,6 +113,7 @@ func (c *conns) options(n dc.NodeID) []grpc.DialOption {
 		grpc.WithDisableServiceConfig(), grpc.WithIdleTimeout(rpc.IdleTimeout),
 		// Fixed windows: with its own, growing ones gRPC measures the line by a ping with every message.
 		grpc.WithInitialWindowSize(streamWindow), grpc.WithInitialConnWindowSize(connWindow),
+		grpc.WithWriteBufferSize(writeBufferBytes),
 		grpc.WithUnaryInterceptor(func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, next grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 			return next(metadata.AppendToOutgoingContext(ctx, rpc.AddressKey, c.self), method, req, reply, cc, opts...)
 		}),

@@ -29,3 +29,17 @@ func (k cork) set(on bool) {
 	}
 	_ = k.socket.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_CORK, value) })
 }
+
+// A corkedConn is a TLS connection that writes what takes several records under its cork.
+type corkedConn struct {
+	net.Conn
+	cork cork
+}
+
+func (c corkedConn) Write(b []byte) (int, error) {
+	if len(b) > 2*wireRecordBytes {
+		c.cork.set(true)
+		defer c.cork.set(false)
+	}
+	return c.Conn.Write(b)
+}

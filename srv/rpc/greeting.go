@@ -73,7 +73,7 @@ func (c greetingClient) Clone() credentials.TransportCredentials { return c }
 func (c greetingClient) ClientHandshake(
 	ctx context.Context, authority string, raw net.Conn,
 ) (net.Conn, credentials.AuthInfo, error) {
-	under := &watchedConn{Conn: raw}
+	under := &watchedConn{Conn: newSocket(raw)}
 	conn, auth, err := c.TransportCredentials.ClientHandshake(ctx, authority, under)
 	if err != nil {
 		return nil, nil, err
@@ -83,5 +83,5 @@ func (c greetingClient) ClientHandshake(
 		_ = raw.Close()
 		return nil, nil, err
 	}
-	return conn, auth, nil
+	return corkedConn{conn, corkOf(raw)}, auth, nil
 }

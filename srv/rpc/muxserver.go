@@ -73,7 +73,7 @@ func (p sharedPort) Clone() credentials.TransportCredentials { return p }
 
 // ServerHandshake has the deadline that gRPC has set on raw.
 func (p sharedPort) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	under := &watchedConn{Conn: raw}
+	under := &watchedConn{Conn: newSocket(raw)}
 	conn := tls.Server(under, p.settings)
 	if err := p.handshake(conn, raw); err != nil {
 		return nil, nil, err
