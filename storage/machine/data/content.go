@@ -261,7 +261,19 @@ func (o *operation) punch(in *command.DataInode, from, to int64) {
 	if in.Extents == 0 {
 		return
 	}
-	for _, e := range o.overlapping(inoOf(in), from, to, math.MaxInt, false) {
+	// Opening a scan is most of the cost of a small overwrite. Going backwards takes one, where overlapping takes two.
+	var met []extent
+	span := storage.Span{Start: inoKey(kindExtent, inoOf(in), 0), End: extentKey(inoOf(in), to), Reverse: true}
+	for k, v := range o.tx.Scan(span) {
+		e := loadExtent(k, v)
+		if e.end() > from {
+			met = append(met, e)
+		}
+		if e.off <= from {
+			break
+		}
+	}
+	for _, e := range slices.Backward(met) {
 		o.punchExtent(in, e, from, to)
 	}
 }

@@ -3,6 +3,7 @@ package data
 import (
 	"encoding/binary"
 	"fmt"
+	"iter"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -15,8 +16,9 @@ import (
 
 // A wornFile is a file of 2 MiB on a real shard, whose pages are overwritten at random and which is compacted as a leader would.
 type wornFile struct {
-	b      *testing.B
+	b      testing.TB
 	shard  *storage.Shard
+	scans  *int
 	random *rand.Rand
 	ino    uint64
 	blocks uint64
@@ -24,8 +26,9 @@ type wornFile struct {
 
 const wornPage, wornPages = 4096, 512
 
-func newWornFile(b *testing.B) *wornFile {
-	shard, err := storage.Open(b.TempDir(), New(), storage.Config{})
+func newWornFile(b testing.TB) *wornFile {
+	scans := new(int)
+	shard, err := storage.Open(b.TempDir(), scanCounter{scans: scans}, storage.Config{})
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -34,7 +37,7 @@ func newWornFile(b *testing.B) *wornFile {
 			b.Error(err)
 		}
 	})
-	w := &wornFile{b: b, shard: shard, random: rand.New(rand.NewPCG(1, 1))}
+	w := &wornFile{b: b, shard: shard, scans: scans, random: rand.New(rand.NewPCG(1, 1))}
 	w.ino = w.do(&command.DataCommand{Op: &command.DataCommand_Make{Make: &command.DataMake{Parent: uint64(file.Root), Name: []byte("db"), Mode: file.Regular | 0o644}}}).Inode.Ino
 	w.overwrite(wornPages)
 	return w
@@ -73,6 +76,30 @@ func (w *wornFile) overwrite(pages int) {
 		compact.Pieces = append(compact.Pieces, &command.DataPiece{Off: e.Off, Len: e.Len, Block: e.Block.Bytes(), BlockOff: e.BlockOff})
 	}
 	w.do(&command.DataCommand{Op: &command.DataCommand_Compact{Compact: compact}})
+}
+
+// A scanCounter is the machine, and the transaction through which that scans.
+type scanCounter struct {
+	storage.Tx
+	scans *int
+}
+
+func (c scanCounter) Apply(tx storage.Tx, body []byte) ([]byte, error) {
+	return Machine{}.Apply(scanCounter{tx, c.scans}, body)
+}
+
+func (c scanCounter) Scan(s storage.Span) iter.Seq2[[]byte, []byte] {
+	*c.scans++
+	return c.Tx.Scan(s)
+}
+
+func TestAnOverwriteTakesOneScan(t *testing.T) {
+	w := newWornFile(t)
+	*w.scans = 0
+	w.overwrite(10)
+	if *w.scans != 10 {
+		t.Errorf("%d scans for 10 pages", *w.scans)
+	}
 }
 
 // A commit of forty pages and its share of compaction, after so many before it: Badger still has the rows that those deleted (docs/design/storage.md#scans).
