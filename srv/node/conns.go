@@ -38,6 +38,9 @@ type conns struct {
 	dial  func(network, address string) (net.Conn, error) // optional
 	greet rpc.Greeting
 
+	// Closing a connection waits for its greeting, which can take seconds, so it happens outside mu.
+	closing sync.WaitGroup
+
 	mu     sync.Mutex
 	open   map[dc.NodeID]*conn
 	closed bool
@@ -84,7 +87,7 @@ func (c *conns) remote(n dc.NodeID) (grpc.ClientConnInterface, error) {
 		return nil, dc.Errorf(dc.Unavailable, "connect", n.String(), "%s: %w", address, err)
 	}
 	if old != nil {
-		old.Close() // the node is elsewhere now: calls to the old address fail, and are retried
+		c.closing.Go(old.Close) // the node is elsewhere now: calls to the old address fail, and are retried
 	}
 	small := rpc.MuxConfig{Dial: func(ctx context.Context) (net.Conn, error) { return c.connect(ctx, address) }, TLS: c.id.Client(n), Address: c.self}
 	small.Greet = c.greet
@@ -129,7 +132,7 @@ func (c *conns) prune(gone func(dc.NodeID) bool) {
 	defer c.mu.Unlock()
 	for n, cc := range c.open {
 		if gone(n) {
-			cc.Close()
+			c.closing.Go(cc.Close)
 			delete(c.open, n)
 		}
 	}
@@ -138,10 +141,8 @@ func (c *conns) prune(gone func(dc.NodeID) bool) {
 // Close closes all connections.
 func (c *conns) Close() {
 	c.mu.Lock()
-	defer c.mu.Unlock()
 	c.closed = true
-	for n, cc := range c.open {
-		cc.Close()
-		delete(c.open, n)
-	}
+	c.mu.Unlock()
+	c.prune(func(dc.NodeID) bool { return true })
+	c.closing.Wait()
 }
