@@ -40,6 +40,8 @@ FOR ?= 30m
 # What the cluster of `make soak-size` holds: small files, and MiB of large ones.
 FILES ?= 5000000
 MEGABYTES ?= 10240
+# With RTT=1ms, `make bench` and `make bench-peers` add that round trip between nodes.
+DELAY := $(if $(RTT),$(GO) run ./tests/bench/delay $(RTT))
 TOOL := $(GO) tool -modfile=tests/tools/go.mod
 APICHECK := $(GO) -C tests/tools run ./apicheck
 # The release that `make api-baseline`, `make compat-fixture` and `make restart-fixture` record.
@@ -243,6 +245,7 @@ lint: ## gofumpt, vet, staticcheck, the import rules, and the Go API of earlier 
 	[ -z "$$bad" ] || { printf 'run gofumpt -w on:\n%s\n' "$$bad"; exit 1; }
 	$(GO) vet -tags long ./...
 	$(TOOL) staticcheck -tags long ./...
+	$(GO) -C tests/bench/peers list -deps . >/dev/null
 	$(S3) vet ./...
 	staticcheck=$$($(TOOL) -n staticcheck) && cd cmd/dc-s3 && $$staticcheck ./...
 	$(TEST) ./tests/arch ./tests/docs
@@ -280,7 +283,8 @@ gen: build ## regenerate protobuf code, man pages, the schema of jobs and the re
 	$(TEST) ./tests/compat -run TestRecordRestartState -release next -source '$(CURDIR)'
 
 bench: build ## operations a second through client and mount, beside the floor, in one run
-	$(GO) run ./tests/bench $(BENCHFLAGS)
+	$(GO) build -o bin/bench ./tests/bench
+	$(DELAY) bin/bench $(BENCHFLAGS)
 	$(if $(BENCHFLAGS),,$(MAKE) bench-cell)
 
 bench-cell: ## a million tasks on 20,000 simulated nodes: the scheduler alone, then through three voters (part of bench)
@@ -301,7 +305,7 @@ bench-size: ## upkeep at the size of real disks, and at a tenth: repair and bala
 bench-peers: build ## the same load on three dcd and on etcd, Redis, NATS, GlusterFS, Slurm and Nomad in one run, and the ratios
 	@tests/tools/deps peers
 	cd tests/bench/peers && $(GO) build -o $(CURDIR)/bin/bench-peers .
-	bin/bench-peers -bin bin $(BENCHFLAGS)
+	$(DELAY) bin/bench-peers -bin bin $(BENCHFLAGS)
 
 clean: down ## stop the local cluster and remove its data and the binaries
 	rm -rf $(DIR) bin dist

@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"missingos/tests/bench/internal/delayed"
 )
 
 // nginxSpec takes a name, further lines, the number of workers, and the content of the section http. Like the ingress,
@@ -83,6 +85,9 @@ func ingressRates(ctx context.Context, b *bench) error {
 	}
 	ours, err := firstOf("ingress")
 	if err != nil {
+		return err
+	}
+	if err := delayed.Add(task); err != nil { // as if the task were on another node than the proxies
 		return err
 	}
 	const rounds = 3

@@ -16,6 +16,7 @@ import (
 
 	"missingos/ctl"
 	"missingos/ctl/local"
+	"missingos/tests/bench/internal/delayed"
 )
 
 const nodes = 3
@@ -71,6 +72,11 @@ func run() (err error) {
 	}
 	if dir == "" {
 		defer func() { err = errors.Join(err, b.cluster.Down(context.WithoutCancel(ctx))) }()
+	}
+	for _, n := range b.cluster.List() {
+		if err := delayed.Add(n.Address); err != nil {
+			return err
+		}
 	}
 	load, _ := os.ReadFile("/proc/loadavg")
 	fmt.Printf("%d nodes on one machine of %d processors; load before: %s", b.cluster.Nodes(), runtime.NumCPU(), load)

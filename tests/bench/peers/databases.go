@@ -141,15 +141,14 @@ func (b *bench) compareDatabases(ctx context.Context, l databaseLoad, sites []si
 
 // joinWorker adds a worker to the cluster, and returns once it is mounted.
 func (b *bench) joinWorker(ctx context.Context, name string) (stop func(), err error) {
-	dir, cluster := filepath.Join(b.tmp, name), b.stores[0].(*missing).cluster
-	join := exec.CommandContext(ctx, "bash", "-euc", `mkdir -p "$1/dc"
+	dir := filepath.Join(b.tmp, name)
+	err = b.shell(ctx, `mkdir -p "$1/dc"
 		dcd join --dir "$1/node" --name "$2" --mount "$1/dc" --listen 127.0.0.1:0 \
-			--token "$(dcctl node token --role worker)"`, "join", dir, name)
-	join.Env = append(os.Environ(), "DC_DIR="+filepath.Dir(cluster.NodeDir(1)), "DC_MOUNT="+cluster.Mount(1))
-	if out, err := join.CombinedOutput(); err != nil {
-		return nil, fmt.Errorf("%w: %s", err, out)
+			--token "$(dcctl node token --role worker)"`, dir, name)
+	if err != nil {
+		return nil, err
 	}
-	run := exec.Command("dcd", "run", "--dir", dir+"/node", "--mount", dir+"/dc")
+	run := exec.Command(b.bin+"/dcd", "run", "--dir", dir+"/node", "--mount", dir+"/dc")
 	if err := run.Start(); err != nil {
 		return nil, err
 	}
@@ -193,7 +192,6 @@ func (b *bench) timedRound(count int, step func() error) func() (float64, error)
 type syncedWrites struct{ flags int }
 
 func (l syncedWrites) start(_ context.Context, b *bench, at site) (database, error) {
-	const pageBytes = 4096
 	f, err := os.OpenFile(at.dir+"/f", os.O_CREATE|os.O_RDWR|l.flags, 0o644)
 	if err != nil {
 		return database{}, err

@@ -23,6 +23,7 @@ import (
 	"missingos/srv/dcpb"
 	"missingos/srv/pki"
 	"missingos/srv/rpc"
+	"missingos/tests/bench/internal/delayed"
 )
 
 // missing is a local cluster of three dcd.
@@ -39,7 +40,17 @@ func (m *missing) up(ctx context.Context, dir string) (err error) {
 	if m.cluster, err = ctl.LocalCluster(&ctl.Env{Stderr: os.Stderr, Dir: dir, Mount: filepath.Join(dir, "dc")}, 3, m.args...); err != nil {
 		return err
 	}
-	return m.cluster.Up(ctx)
+	if err := m.cluster.Up(ctx); err != nil {
+		return err
+	}
+	return m.delay()
+}
+
+func (m *missing) delay() (err error) {
+	for _, n := range m.cluster.List() {
+		err = errors.Join(err, delayed.Add(n.Address))
+	}
+	return err
 }
 
 func (m *missing) down(ctx context.Context) error { return m.cluster.Down(ctx) }

@@ -29,4 +29,5 @@
 //     SeaweedFS with three copies (files.sh). Each cluster is mounted twice. The loads are in files_loads.go.
 //     /dc/data runs without and with write-back, and both have a ratio to each of the others.
 //   - warm: reads of files that were read just before, on the mount, with write-back and in a task (warm_loads.go).
+//   - speed: synced writes, many creators and datasets, also beside an earlier release (-baseline).
 package main

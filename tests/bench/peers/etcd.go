@@ -14,6 +14,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 	"go.uber.org/zap"
+
+	"missingos/tests/bench/internal/delayed"
 )
 
 // etcd is three etcd servers on loopback, with their defaults.
@@ -42,7 +44,7 @@ func (e *etcd) up(ctx context.Context, dir string) error {
 			return err
 		}
 	}
-	return e.wait(ctx)
+	return errors.Join(delayed.Add(e.peers[:]...), e.wait(ctx))
 }
 
 func (e *etcd) run(i int) error {

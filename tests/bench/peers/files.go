@@ -9,10 +9,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/tests/bench/internal/delayed"
 )
 
 //go:embed files.sh
@@ -113,6 +116,9 @@ func servePeer(ctx context.Context, dir, function string) (mnt string, stop func
 	}
 	cmd := exec.CommandContext(ctx, "unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc", "--propagation=unchanged", "bash", "-c", filesScript, "files.sh", function)
 	cmd.Dir, cmd.Stderr = dir, os.Stderr
+	if delayed.RoundTrip() != "" { // the peer stays in the namespace that delays packets
+		cmd.Args = slices.DeleteFunc(cmd.Args, func(arg string) bool { return arg == "--net" })
+	}
 	stop = func() {
 		_ = unix.Unmount(mnt, unix.MNT_DETACH)
 		if cmd.Process != nil {
@@ -128,8 +134,8 @@ func servePeer(ctx context.Context, dir, function string) (mnt string, stop func
 	if err := cmd.Start(); err != nil {
 		return "", stop, err
 	}
-	_, err = bufio.NewReader(out).ReadString('\n')
-	return mnt, stop, err
+	remote, err := bufio.NewReader(out).ReadString('\n')
+	return mnt, stop, errors.Join(err, delayed.Add(strings.Fields(remote)...))
 }
 
 // compareFiles runs a load on all in turns, and prints the medians.

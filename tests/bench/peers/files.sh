@@ -10,7 +10,7 @@ soon() {
 
 gluster_fs() {
 	local at=10.77.0.1 # it refuses bricks on 127.0.0.1
-	ip addr add $at/32 dev lo
+	ip addr replace $at/32 dev lo
 	cat >glusterd.vol <<-END
 		volume management
 			type mgmt/glusterd
@@ -26,6 +26,7 @@ gluster_fs() {
 	soon "${cli[@]}" create v replica 3 $at:"$PWD"/b{1,2,3} force
 	"${cli[@]}" start v
 	for m in 1 2; do glusterfs --volfile-server=$at --volfile-id=v -l "$PWD/mount$m.log" "$PWD/mnt/$m"; done
+	remote=$("${cli[@]}" status v --xml | sed -n "s|.*<tcp>\([0-9]\+\)</tcp>|$at:\1|p" | tail -n 2 | xargs)
 }
 
 # One filer, which is not replicated.
@@ -67,5 +68,5 @@ if [[ $1 = *_fs ]]; then
 	for m in 1 2; do soon mountpoint mnt/$m; done
 	soon dd if=/dev/zero of=mnt/1/first bs=1M count=1 conv=fsync
 fi
-echo ready
+echo "${remote-}" # ready; these addresses count as other nodes than the clients'
 sleep infinity

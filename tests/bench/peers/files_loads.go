@@ -101,24 +101,17 @@ func (t *attempt) small(threads int) error {
 
 // large: one file in pieces of 1 MiB. The first reading is the other client's; the servers have it in memory, as the disk has.
 func (t *attempt) large() error {
-	piece := make([]byte, 1<<20)
-	_, _ = rand.Read(piece)
-	f, err := os.Create(t.here + "/f")
+	defer os.Remove(t.here + "/f")
+	took, err := writeLarge(t.here+"/f", largeMiB)
 	if err != nil {
 		return err
 	}
-	defer os.Remove(f.Name())
-	start := time.Now()
-	for i := 0; i < largeMiB && err == nil; i++ {
-		_, err = f.Write(piece)
-	}
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	t.note("write 256 MiB, fsync, MiB/s", largeMiB/time.Since(start).Seconds())
+	t.note("write 256 MiB, fsync, MiB/s", largeMiB/took.Seconds())
+	piece := make([]byte, 1<<20)
 	for _, line := range []string{"read it, cold, MiB/s", "read it again, MiB/s"} {
-		start = time.Now()
-		if f, err = os.Open(t.there + "/f"); err != nil {
+		start := time.Now()
+		f, err := os.Open(t.there + "/f")
+		if err != nil {
 			return err
 		}
 		for i := 0; i < largeMiB && err == nil; i++ {

@@ -30,6 +30,10 @@ type bench struct {
 	sites  string   // of databases, with commas between
 	scale  int      // of databases and warm
 	stores [2]store // dcd, etcd
+
+	bin      string // where our programs are
+	baseline string // of speed: where those of an earlier release are
+	leader   int    // of speed: the node that leads /dc/data
 }
 
 func main() {
@@ -61,10 +65,12 @@ func run() (err error) {
 	flag.StringVar(&args, "args", "", "more arguments of dcd run")
 	flag.StringVar(&only, "only", "", "sections, with commas between: "+strings.Join(names(), ","))
 	flag.StringVar(&b.match, "match", "", "of the sections topics and tables, only the lines with this in them; "+
-		"of files, databases, disks and mount, these loads, with commas between")
+		"of files, databases, disks, jobs, speed and mount, these loads, with commas between")
 	flag.StringVar(&b.sites, "sites", "member,volume,worker,GlusterFS", "of databases, what to compare with the disk")
 	flag.IntVar(&b.scale, "scale", 4, "of databases, pgbench's scale (15 MiB each) and the overwritten file's "+
 		"(4 MiB each); of warm, the large file's (64 MiB each) and the small files' (500 each)")
+	flag.StringVar(&b.baseline, "baseline", "", "of speed, the directory with the programs of an earlier release")
+	flag.IntVar(&b.leader, "leader", 1, "of speed, the node that leads /dc/data; the callers are on node 1")
 	flag.Parse()
 	var want []string
 	if only != "" {
@@ -95,7 +101,7 @@ func run() (err error) {
 	if err := os.Setenv("PATH", bin+":"+os.Getenv("PATH")); err != nil {
 		return err
 	}
-	b.tmp = tmp
+	b.tmp, b.bin = tmp, bin
 	b.stores = [2]store{&missing{args: strings.Fields(args)}, &etcd{}}
 	for _, s := range b.stores {
 		dir := filepath.Join(tmp, s.name())
@@ -172,6 +178,7 @@ var sections = []section{
 	{"lock", locks},
 	{"watch", watches},
 	{"snapshots", snapshots},
+	{"speed", speed},
 	{"memory", memory},
 	{"gap", gaps},
 }

@@ -13,6 +13,8 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"missingos/tests/bench/internal/delayed"
 )
 
 // natsConfigVariable makes this program a NATS server. It is linked in because Debian 12's (2.9) is older than sync_interval.
@@ -59,7 +61,7 @@ func (j *jetStream) up(dir, syncInterval string) error {
 		}
 		j.procs = append(j.procs, c)
 	}
-	return nil
+	return delayed.Add(addresses[3:]...)
 }
 
 func (j *jetStream) down() {

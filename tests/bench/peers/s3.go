@@ -71,7 +71,7 @@ func objects(ctx context.Context, b *bench) error {
 	}
 	cluster := b.stores[0].(*missing).cluster
 	defer exec.Command("dcctl", "--mount", cluster.Mount(1), "s3", "stop").Run()
-	ours, err := startS3(ctx, cluster.Mount(1))
+	ours, err := b.startS3(ctx, cluster.Mount(1))
 	if err == nil && b.selected("large") {
 		err = b.largeObjects(ctx, ours["n1"], ours["n2"], cluster.Mount(1), cluster.Mount(2))
 	}
@@ -100,11 +100,12 @@ func objects(ctx context.Context, b *bench) error {
 }
 
 // startS3 gives a new bucket as each node serves it.
-func startS3(ctx context.Context, mount string) (map[string]bucket, error) {
+func (b *bench) startS3(ctx context.Context, mount string) (map[string]bucket, error) {
 	dcctl := func(args ...string) ([]byte, error) {
-		return exec.CommandContext(ctx, "dcctl", append([]string{"--mount", mount, "s3"}, args...)...).Output()
+		args = append([]string{"--mount", mount, "s3"}, args...)
+		return exec.CommandContext(ctx, b.bin+"/dcctl", args...).Output()
 	}
-	err := os.Mkdir(mount+"/auth/users/bench", 0o755)
+	err := errors.Join(os.MkdirAll(mount+"/auth/users/bench", 0o755), os.RemoveAll(mount+"/data/s3/bench"))
 	urls, err1 := dcctl("start", "--port", "0")
 	authority, err2 := dcctl("ca")
 	text, err3 := dcctl("key", "--json", "bench")
