@@ -46,7 +46,7 @@ type Data struct {
 	cfg     DataConfig
 	session uint64
 	suspect suspects
-	peers   peerCache
+	peers   peerCaches
 	chains  latency
 	hedges  hedges
 	moved   movedBlocks
@@ -64,6 +64,8 @@ type Data struct {
 	leaders *Client
 
 	movedDirs chan file.Ino
+	verdicts  verdicts
+	readLoad  readLoad
 
 	mu     sync.Mutex
 	number uint64          // of the last open

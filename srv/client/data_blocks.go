@@ -232,7 +232,8 @@ func persist(ctx context.Context, attempt func(context.Context) error) error {
 // place asks each node once at most to store a block.
 func (d *Data) place(ctx context.Context, b *newBlock) (file.Location, error) {
 	const op = "block.write"
-	placement, copies := d.placement(), b.layout.Replicas()
+	copies := b.layout.Replicas()
+	placement := d.placement(len(b.data), copies)
 	id, nodes, spare := b.id, d.order(placement.peers, copies), placement.spare
 	enough, want := min(enoughNodes, copies, len(nodes)), min(copies, len(nodes))
 	if enough == 0 {

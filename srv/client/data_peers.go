@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"missingos/srv/dc"
@@ -12,6 +13,13 @@ import (
 const (
 	// maxPeers is how many other nodes a writer gives its blocks to, as long as they take them.
 	maxPeers = 16
+	// Among more than manyNodes a writer has peerSets sets of setPeers instead, and takes the next after turnBytes. A
+	// large file then has more nodes to serve its readers. The sets have as many pairs as maxPeers do, 120, so three
+	// failures are no likelier to lose a block.
+	manyNodes = 2 * maxPeers
+	peerSets  = 8
+	setPeers  = 6
+	turnBytes = 16 * dc.MiB
 	// Peers are chosen again after peersFreshFor, or after peersKeptFor if the nodes have changed or one has failed.
 	peersFreshFor = 5 * time.Second
 	peersKeptFor  = 250 * time.Millisecond
@@ -24,7 +32,14 @@ type placement struct {
 	spare []dc.NodeID // all other nodes, best first, for a block that too few peers take
 }
 
-// peerCache keeps the placement in a cluster with more nodes than peers.
+// peerCaches are all placements of a writer.
+type peerCaches struct {
+	single peerCache
+	sets   [peerSets]peerCache
+	placed atomic.Uint64 // bytes
+}
+
+// peerCache keeps one placement in a cluster with more nodes than peers.
 type peerCache struct {
 	mu sync.Mutex
 	placement
@@ -34,28 +49,32 @@ type peerCache struct {
 }
 
 // placement gives the nodes for a new block, at a cost that does not grow with the cluster.
-func (d *Data) placement() placement {
+func (d *Data) placement(bytes, copies int) placement {
 	nodes := d.nodes()
 	if len(nodes) <= maxPeers+1 {
 		return placement{peers: nodes}
 	}
-	c := &d.peers
+	c, set, size := &d.peers.single, uint64(0), maxPeers
+	if len(nodes) > manyNodes && copies <= replicas {
+		set = d.peers.placed.Add(uint64(bytes)) / turnBytes % peerSets
+		c, size = &d.peers.sets[set], setPeers
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	age, failures := time.Since(c.at), d.suspect.failures.Load()
 	// A node's directory returns the same slice until its list changes.
 	same := len(nodes) == len(c.nodes) && &nodes[0] == &c.nodes[0] && failures == c.failures
 	if age >= peersFreshFor || age >= peersKeptFor && !same {
-		c.placement, c.nodes, c.at, c.failures = d.choosePeers(nodes), nodes, time.Now(), failures
+		c.placement, c.nodes, c.at, c.failures = d.choosePeers(nodes, set, size), nodes, time.Now(), failures
 	}
 	return c.placement
 }
 
 // choosePeers takes nodes from each zone in turn, and within a zone from each rack in turn. Nodes that have failed or
 // were full come last, so another node of the same rack or zone takes their place.
-func (d *Data) choosePeers(nodes []dc.NodeID) placement {
+func (d *Data) choosePeers(nodes []dc.NodeID, set uint64, size int) placement {
 	var self, good, bad []dc.NodeID
-	for _, n := range byAffinity(d.c.Node(), nodes) {
+	for _, n := range byAffinity(d.c.Node()^dc.NodeID(scramble(set)), nodes) { // each set has an order of its own
 		switch {
 		case n == d.c.Node():
 			self = append(self, n)
@@ -69,7 +88,7 @@ func (d *Data) choosePeers(nodes []dc.NodeID) placement {
 		good = inTurns(good, func(n dc.NodeID) [2]string { zone, rack := domain(n); return [2]string{zone, rack} })
 		good = inTurns(good, func(n dc.NodeID) string { zone, _ := domain(n); return zone })
 	}
-	all, n := slices.Concat(self, good, bad), len(self)+maxPeers
+	all, n := slices.Concat(self, good, bad), len(self)+size
 	return placement{peers: all[:n], spare: all[n:]}
 }
 

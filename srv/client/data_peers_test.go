@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/file"
 )
 
 // writerAmong makes the client of a writer in a cluster of nodes 1 to n.
@@ -43,7 +44,7 @@ func TestPeersCoverSmallZonesAndReplaceFullNodes(t *testing.T) {
 					zones[zone] = true
 				}
 				anyFull := slices.ContainsFunc(nodes, func(n dc.NodeID) bool { return full[n] })
-				if len(nodes) != maxPeers+1 || len(zones) != 3 || anyFull {
+				if len(nodes) != setPeers+1 || len(zones) != 3 || anyFull {
 					t.Fatalf("candidates %v are in zones %v; full: %v", nodes, zones, full)
 				}
 			}
@@ -65,7 +66,7 @@ func TestWritersSpreadTheirPeersOverAllNodes(t *testing.T) {
 	const nodes = 300
 	writers := map[dc.NodeID]int{}
 	for self := range dc.NodeID(nodes) {
-		for _, n := range writerAmong(self+1, nodes, nil).placement().peers[1:] {
+		for _, n := range writerAmong(self+1, nodes, nil).placement(0, replicas+1).peers[1:] {
 			writers[n]++
 		}
 	}
@@ -76,5 +77,20 @@ func TestWritersSpreadTheirPeersOverAllNodes(t *testing.T) {
 	}
 }
 
+func TestALargeFileHasManyNodesAndFewCopysets(t *testing.T) {
+	d, nodes, pairs := writerAmong(1, 100, nil), map[dc.NodeID]bool{}, map[[2]dc.NodeID]bool{}
+	for range 5000 {
+		others := d.order(d.placement(dc.MaxBlockBytes, replicas).peers[1:], replicas)[:2]
+		slices.Sort(others)
+		nodes[others[0]], nodes[others[1]], pairs[[2]dc.NodeID(others)] = true, true, true
+	}
+	if len(nodes) < 2*maxPeers || len(pairs) > maxPeers*(maxPeers-1)/2 {
+		t.Errorf("the blocks lie on %d nodes, in %d pairs", len(nodes), len(pairs))
+	}
+	if got := len(d.placement(1, file.MaxReplicas).peers); got < file.MaxReplicas {
+		t.Errorf("%d nodes for %d copies", got, file.MaxReplicas)
+	}
+}
+
 // candidates orders the peers for a block with the default number of copies.
-func (d *Data) candidates() []dc.NodeID { return d.order(d.placement().peers, replicas) }
+func (d *Data) candidates() []dc.NodeID { return d.order(d.placement(0, replicas).peers, replicas) }

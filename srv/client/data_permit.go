@@ -15,13 +15,17 @@ import (
 func (d *Data) Permit(ctx context.Context, a file.Access) (path string, err error) {
 	var out *dcpb.DataPermitReply
 	err = d.query(ctx, a.Ino, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
-		out, err = s.Permit(ctx, &dcpb.DataPermitRequest{
-			Header: h, Ino: uint64(a.Ino), Below: []byte(a.Name), Access: uint32(a.Want), Subtree: a.Subtree,
-			Block: a.Block, FileOff: a.Off, BlockOff: a.BlockOff, BlockLen: a.BlockLen, Snapshot: uint64(a.Snapshot),
-		})
+		out, err = s.Permit(ctx, permitRequest(h, a))
 		return err
 	})
 	return string(out.GetPath()), err
+}
+
+func permitRequest(h *dcpb.Header, a file.Access) *dcpb.DataPermitRequest {
+	return &dcpb.DataPermitRequest{
+		Header: h, Ino: uint64(a.Ino), Below: []byte(a.Name), Access: uint32(a.Want), Subtree: a.Subtree,
+		Block: a.Block, FileOff: a.Off, BlockOff: a.BlockOff, BlockLen: a.BlockLen, Snapshot: uint64(a.Snapshot),
+	}
 }
 
 // Ancestors returns the encoded inodes of a directory and of some above it. It asks as the daemon.

@@ -159,7 +159,7 @@ func (r *reading) race(ctx context.Context, off int64, bytes int) ([]byte, error
 	d, id, usual := r.d, r.id, r.d.hedges.begin(bytes)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	order := d.readOrder(r.nodes)
+	order := d.readOrder(r.nodes, bytes)
 	answers := make(chan answer, len(order))
 	var late <-chan time.Time
 	asked := 0
@@ -205,10 +205,11 @@ func (r *reading) race(ctx context.Context, off int64, bytes int) ([]byte, error
 	return nil, dc.Errorf(r.kind, "block.read", id.String(), "none of its replicas could be read: %w", errors.Join(r.errs...))
 }
 
-// readOrder shuffles nodes, so that reads at the same time go to different ones, and puts the slow behind the others, and suspects last.
-func (d *Data) readOrder(nodes []dc.NodeID) []dc.NodeID {
+// readOrder puts first the node that has been asked for least, the slow behind the others, and suspects last.
+func (d *Data) readOrder(nodes []dc.NodeID, bytes int) []dc.NodeID {
 	nodes = slices.Clone(nodes)
 	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
+	d.readLoad.order(nodes, bytes)
 	class := make(map[dc.NodeID]int, len(nodes))
 	for _, n := range nodes {
 		if class[n] = 2 * d.rank(n); d.suspect.slow.has(n) {

@@ -124,13 +124,20 @@ func (c *accessCheck) ancestors(ctx context.Context, dir file.Ino) (above []*com
 		}
 		return nil
 	})
+	if c.basis != nil {
+		for _, in := range above {
+			c.basis.dirs = append(c.basis.dirs, in.Ino)
+		}
+	}
 	if err != nil || here {
 		return above, err
 	}
-	if above, ok := c.s.foreign.get(dir); ok && !c.final {
-		return above, nil
+	if known, ok := c.s.foreign.get(dir); ok && !c.final {
+		c.basis.usesForeign(known.asked)
+		return known.dirs, nil
 	}
 	asked := time.Now()
+	c.basis.usesForeign(asked)
 	rows, err := c.s.cfg.Access.Leaders.Ancestors(ctx, dir)
 	if err != nil {
 		return nil, err
@@ -164,11 +171,11 @@ type cachedDirs struct {
 	asked time.Time
 }
 
-func (c *ancestorCache) get(dir file.Ino) ([]*command.DataInode, bool) {
+func (c *ancestorCache) get(dir file.Ino) (cachedDirs, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	e, ok := c.entries[dir]
-	return e.dirs, ok && time.Since(e.asked) < file.AncestorsTTL
+	return e, ok && time.Since(e.asked) < file.AncestorsTTL
 }
 
 func (c *ancestorCache) put(dir file.Ino, dirs []*command.DataInode, asked time.Time) {

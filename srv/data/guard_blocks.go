@@ -6,9 +6,15 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/policy"
 	"missingos/srv/dcpb"
 	"missingos/srv/guard"
 )
+
+// A readPermitter is [Leaders] that keep permissions under leases. client.Data is one.
+type readPermitter interface {
+	PermitRead(ctx context.Context, a file.Access, rules *policy.Rules) error
+}
 
 func (s *Service) checkBlockRead(ctx context.Context, c *guard.Call, q *dcpb.BlockReadRequest) error {
 	if q.Ino == 0 || len(q.Block) == 0 {
@@ -20,7 +26,13 @@ func (s *Service) checkBlockRead(ctx context.Context, c *guard.Call, q *dcpb.Blo
 	if s.cfg.Formats.Check(dc.Format013) == nil { // a worker of 0.12 reads whole chunks of blocks
 		a.BlockOff, a.BlockLen = q.Off, q.Len
 	}
-	return s.askLeader(ctx, c, a)
+	leaders, ok := s.cfg.Access.Leaders.(readPermitter)
+	if !ok {
+		return s.askLeader(ctx, c, a)
+	}
+	who := c.Who
+	who.Node = 0
+	return leaders.PermitRead(dc.WithPrincipal(ctx, who), a, s.cfg.Access.Auth.Rules())
 }
 
 func (s *Service) checkBlockPut(_ context.Context, c *guard.Call, q *dcpb.BlockPutRequest) error {

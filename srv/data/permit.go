@@ -60,23 +60,41 @@ func (s *Service) Permit(ctx context.Context, q *dcpb.DataPermitRequest) (*dcpb.
 	if s.cfg.Access.Auth == nil {
 		return nil, dc.Errorf(dc.Unsupported, "permit", "", "this node has no policy")
 	}
-	name, err := s.permit(ctx, dc.GroupID(q.Header.GetGroup()), rpc.Principal(q.Header), file.Access{
+	a := file.Access{
 		Ino: file.Ino(q.Ino), Want: file.Rights(q.Access), Name: string(q.Below), Subtree: q.Subtree,
 		Block: q.Block, Off: q.FileOff, BlockOff: q.BlockOff, BlockLen: q.BlockLen,
 		Snapshot: file.SnapshotID(q.Snapshot),
-	})
-	return &dcpb.DataPermitReply{Path: []byte(name)}, err
+	}
+	c, l := accessCheck{s: s, p: rpc.Principal(q.Header), access: a}, (*look)(nil)
+	if q.Header.GetHold() != nil && a.Want == reading && a.Name == "" && a.Snapshot == 0 {
+		if _, _, err := s.admit("", q.Header); err != nil {
+			return nil, err
+		}
+		l, c.basis = s.look(q.Header), &verdictBasis{until: time.Now().Add(verdictTTL)}
+	}
+	name, err := c.run(ctx, dc.GroupID(q.Header.GetGroup()))
+	out := &dcpb.DataPermitReply{Path: []byte(name)}
+	if err == nil && l != nil && l.conn != nil {
+		c.lease(ctx, l, q, out)
+	}
+	return out, err
 }
 
 // permit first looks at what this node has, which may be a moment old. It refuses only after a second look at the
 // present state. It returns dc.WrongEpoch if another group has the inode.
 func (s *Service) permit(ctx context.Context, g dc.GroupID, p dc.Principal, a file.Access) (string, error) {
+	c := accessCheck{s: s, p: p, access: a}
+	return c.run(ctx, g)
+}
+
+func (c *accessCheck) run(ctx context.Context, g dc.GroupID) (string, error) {
+	s, p, a := c.s, c.p, c.access
 	h := &dcpb.Header{Group: uint64(g), Principal: rpc.PrincipalHeader(p)}
 	r, who, err := s.admit("", h)
 	if err != nil {
 		return "", err
 	}
-	c := accessCheck{s: s, replica: r, p: p, who: who, access: a, modes: p.NeedsModes()}
+	c.replica, c.who, c.modes = r, who, p.NeedsModes()
 	if a.Snapshot != 0 {
 		return c.permitInSnapshot(ctx)
 	}
@@ -124,6 +142,9 @@ type accessCheck struct {
 	hasBlock bool
 
 	snapshotRoot file.Ino // if the access is to a snapshot
+
+	basis     *verdictBasis // if the caller wants to keep the answer
+	shortened bool          // by the trash, so the path is not the one that rules name
 }
 
 func (c *accessCheck) load(rd storage.Reader) (err error) {
@@ -210,6 +231,7 @@ func (c *accessCheck) checkPaths(ctx context.Context) (string, error) {
 			return "", err
 		}
 		name, exact := file.OriginalPath(path.Join(at.path, c.access.Name))
+		c.shortened = c.shortened || !exact
 		if !exact && !free {
 			return "", dc.Errorf(dc.Denied, "", c.access.Ino.String(),
 				"the trash has shortened its name, so the policy cannot be checked")
