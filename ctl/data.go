@@ -31,7 +31,7 @@ func dataCommands() []*Command {
 				"4 some blocks have no copy on a node that is up, 5 the blocks have not been counted yet",
 			Run: runDataStatus,
 		},
-		dataCheckCommand(), dataRollbackCommand(),
+		dataCheckCommand(), dataRollbackCommand(), dataWarmCommand(),
 	}, dataGroupCommands()...)...)
 }
 

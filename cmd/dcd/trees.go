@@ -1,6 +1,12 @@
 package main
 
-import "missingos/srv/tree/builtin"
+import (
+	"cmp"
+	"math"
+
+	"missingos/srv/dc/units"
+	"missingos/srv/tree/builtin"
+)
 
 // treeFlags adds the flags of the trees to those of `dcd run`. The settings are complete once f is parsed.
 func treeFlags(f *flags) *builtin.Settings {
@@ -11,5 +17,10 @@ func treeFlags(f *flags) *builtin.Settings {
 	f.StringVar(&s.Syslog, "syslog", "", "host:port at which to receive syslog messages, over UDP and TCP")
 	f.StringVar(&s.DNS, "dns", "", "host:port at which to answer DNS for NAME.svc.dc and NODE.node.dc")
 	f.Func("store", "a further disk for blocks, as DIR[,DIR...]; may be repeated", s.Disks.Add)
+	f.Func("cache", "disk space for blocks of other nodes; 0: none", func(text string) error {
+		size, err := units.ParseSize(text)
+		s.CacheBytes = cmp.Or(int64(min(size, math.MaxInt64)), -1)
+		return err
+	})
 	return s
 }

@@ -54,6 +54,7 @@ flags of run:
   --reserve SIZE         disk space to keep free, such as 500M (default: 5% of the disk)
   --store DIR            a further disk for blocks of files; may be repeated. See "dcctl help disk"
   --store-size SIZE      space that blocks of files may use on each disk (default: all but the reserve)
+  --cache SIZE           disk space for blocks read from other nodes; 0 turns it off (default: 10% of the disk)
   --dead-after TIME      how long a node may be silent before its replicas are replaced (default 5m)
   --session-ttl TIME     how long this node keeps its locks while it is silent, 3s to 5m (default 10s)
   --cert-lifetime TIME   how long this node's certificates last; they renew by themselves (default 720h)

@@ -1,9 +1,7 @@
 package datafs
 
 import (
-	"bytes"
 	"context"
-	"errors"
 	"iter"
 	"slices"
 	"sort"
@@ -14,17 +12,11 @@ import (
 	"missingos/srv/dc/file"
 )
 
-const (
-	chunkBytes = 1 * dc.MiB
-	maxChunks  = 64 // kept of blocks of other nodes
-	// maxAwaited of those have been fetched ahead and not read yet. They are spared for awaitedFor, so that many readers do not push out each other's.
-	maxAwaited = maxChunks / 2
-	awaitedFor = 2 * time.Second
-	maxFetches = 8 // under way for one read, and as many ahead of all readers together
-)
+// maxFetches are under way for one read, and as many ahead of all readers together.
+const maxFetches = 8
 
-// blockCache reads blocks. Those of this node come straight from its store; of others it fetches aligned chunks, several at a time, and keeps the
-// latest. Blocks never change, so nothing in it is ever stale.
+// blockCache reads blocks. Those of this node come straight from its store. Of others it fetches chunks, several at a
+// time, and keeps the latest in memory and more on disk. Blocks never change, so nothing in it is ever stale.
 type blockCache struct {
 	blocks  Content
 	node    dc.NodeID
@@ -35,37 +27,45 @@ type blockCache struct {
 	closing sync.RWMutex  // keeps additions to running apart from the wait for it
 	ahead   chan struct{} // a token for each fetch that nobody waits for yet
 
-	mu     sync.Mutex
-	chunks []*chunk // least recently fetched first
+	disk   diskCache                             // optional
+	permit func(context.Context, file.Ino) error // on a worker
+
+	chunkTable
 }
 
-// A chunkKey names the bytes [from, to) of a block.
-type chunkKey struct {
-	block    file.BlockID
-	from, to int64
+// A source is the file of one read, and how it is read.
+type source struct {
+	ino        file.Ino
+	image      bool // of a disk
+	sequential bool
+	reader     readerKey // on a worker
+	permitted  bool      // the reader has been checked during this read
 }
 
-// A part is a piece of an extent that lies in one chunk.
+// A part is a piece of an extent that lies in one region.
 type part struct {
 	file.Extent
-	own chunkKey // all that the extent has of that chunk
+	own file.Range // of the block: all that the extent has of that region
 }
 
-type chunk struct {
-	key     chunkKey
-	early   bool      // it was fetched ahead
-	reader  string    // on a worker, the identity that it is fetched for
-	awaited time.Time // until when it is spared; under mu
-	ready   chan struct{}
-	data    []byte // set before ready is closed
-	err     error
+// cut divides p where a chunk ends that has its first byte.
+func (p part) cut(ch *chunk) (head, rest part) {
+	head, rest = p, p
+	head.Len = min(p.Len, ch.to-p.BlockOff)
+	rest.Off, rest.BlockOff, rest.Len = p.Off+head.Len, p.BlockOff+head.Len, p.Len-head.Len
+	return head, rest
 }
 
-// chunkBuffers has those that a short block left nearly empty.
-var chunkBuffers = sync.Pool{New: func() any { return new([chunkBytes]byte) }}
+// A wantedPart is a part that a read waits for.
+type wantedPart struct {
+	part
+	chunk   *chunk // nil: the part is on this node
+	fetches bool   // the chunk is fetched for it
+}
 
 func newBlockCache(blocks Content, node dc.NodeID) *blockCache {
 	c := &blockCache{blocks: blocks, node: node, ahead: make(chan struct{}, maxFetches)}
+	c.regions = map[region][]*chunk{}
 	c.ctx, c.stop = context.WithCancel(dc.WithPrincipal(context.Background(), dc.System(node)))
 	return c
 }
@@ -92,7 +92,7 @@ func (c *blockCache) background(do func(context.Context)) {
 	})
 }
 
-// parts cuts what extents in blocks have of [from, to) so that each part lies in one chunk.
+// parts cuts what extents in blocks have of [from, to) so that each part lies in one region.
 func parts(extents []file.Extent, from, to int64) iter.Seq[part] {
 	return func(yield func(part) bool) {
 		first := sort.Search(len(extents), func(i int) bool { return extents[i].End() > from })
@@ -107,7 +107,7 @@ func parts(extents []file.Extent, from, to int64) iter.Seq[part] {
 				p := file.Extent{Off: off, Block: e.Block, BlockOff: e.BlockOff + off - e.Off, Nodes: e.Nodes}
 				p.Len = min(end-off, chunkBytes-p.BlockOff%chunkBytes)
 				start := p.BlockOff - p.BlockOff%chunkBytes
-				own := chunkKey{e.Block, max(start, e.BlockOff), min(start+chunkBytes, e.BlockOff+e.Len)}
+				own := file.Range{From: max(start, e.BlockOff), To: min(start+chunkBytes, e.BlockOff+e.Len)}
 				if off += p.Len; !yield(part{p, own}) {
 					return
 				}
@@ -116,61 +116,47 @@ func parts(extents []file.Extent, from, to int64) iter.Seq[part] {
 	}
 }
 
-// keyOf tells what is fetched for p. A worker is given only the bytes that the file has.
-func (c *blockCache) keyOf(p part) chunkKey {
-	if c.worker {
-		return p.own
-	}
-	from := p.BlockOff - p.BlockOff%chunkBytes
-	return chunkKey{p.Block, from, from + chunkBytes}
-}
-
-// findLocked returns a chunk that has p, or nil.
-func (c *blockCache) findLocked(p part) *chunk {
-	for _, ch := range c.chunks {
-		if k := ch.key; k.block == p.Block && k.from <= p.BlockOff && p.BlockOff+p.Len <= k.to {
-			return ch
-		}
-	}
-	return nil
-}
-
 func (c *blockCache) isLocal(p part) bool { return slices.Contains(p.Nodes, c.node) }
 
-// read puts what extents of ino have of [off, off+len(dst)) into dst. It calls begun when all that it needs is on its way.
-func (c *blockCache) read(ctx context.Context, ino file.Ino, extents []file.Extent, off int64, dst []byte, begun func()) error {
-	type wanted struct {
-		part  part
-		chunk *chunk // nil: the part is on this node
-	}
-	var queue []wanted
-	leave := func(most int) error {
+// read puts what extents have of [off, off+len(dst)) into dst. It calls begun when all that it needs is on its way.
+func (c *blockCache) read(
+	ctx context.Context, src *source, extents []file.Extent, off int64, dst []byte, begun func(),
+) error {
+	var queue []wantedPart
+	defer func() {
+		for _, w := range queue {
+			c.leave(w.chunk)
+		}
+	}()
+	drain := func(most int) error {
 		for ; len(queue) > most; queue = queue[1:] {
-			p := queue[0].part
-			if err := c.readPart(ctx, ino, p, queue[0].chunk, dst[p.Off-off:p.End()-off]); err != nil {
+			w := queue[0]
+			if err := c.readPart(ctx, src, w, dst[w.Off-off:w.End()-off]); err != nil {
 				return err
 			}
+			c.leave(w.chunk)
 		}
 		return nil
 	}
 	for p := range parts(extents, off, off+int64(len(dst))) {
-		if err := leave(maxFetches - 1); err != nil {
-			return err
+		for p.Len > 0 {
+			if err := drain(maxFetches - 1); err != nil {
+				return err
+			}
+			var w wantedPart
+			w, p = c.get(ctx, src, p)
+			queue = append(queue, w)
 		}
-		w := wanted{part: p}
-		if !c.isLocal(p) {
-			w.chunk = c.get(ctx, ino, p)
-		}
-		queue = append(queue, w)
 	}
 	begun()
-	return leave(0)
+	return drain(0)
 }
 
-// readPart fills dst with p, from its chunk if it has one.
-func (c *blockCache) readPart(ctx context.Context, ino file.Ino, p part, ch *chunk, dst []byte) error {
+// readPart fills dst with w, from its chunk if it has one.
+func (c *blockCache) readPart(ctx context.Context, src *source, w wantedPart, dst []byte) error {
+	p, ch := w.part, w.chunk
 	if ch == nil {
-		n, err := c.blocks.ReadBlock(ctx, ino, p.Block, p.Nodes, p.BlockOff, dst)
+		n, err := c.blocks.ReadBlock(ctx, src.ino, p.Block, p.Nodes, p.BlockOff, dst)
 		return whole(p, n, err)
 	}
 	select {
@@ -178,16 +164,17 @@ func (c *blockCache) readPart(ctx context.Context, ino file.Ino, p part, ch *chu
 	case <-ctx.Done():
 		return dc.Errorf(dc.KindOf(ctx.Err()), "block.read", p.Block.String(), "%w", ctx.Err())
 	}
-	if ch.err != nil && ch.early { // it may have run out of time long before the reader does
-		return c.readPart(ctx, ino, p, c.get(ctx, ino, p), dst)
+	switch {
+	case ch.err == nil:
+	case w.fetches:
+		return ch.err
+	default: // it may have run out of time long before this read does, or been refused to another user or file
+		return c.read(ctx, src, []file.Extent{p.Extent}, p.Off, dst, func() {})
 	}
-	if who, _ := dc.PrincipalOf(ctx); ch.err != nil && c.worker && ch.reader != who.Identity() { // another was refused
-		return c.readPart(ctx, ino, p, c.get(ctx, ino, p), dst)
+	if err := c.admit(ctx, src, ch); err != nil {
+		return err
 	}
-	if c.worker && errors.Is(ch.err, dc.NotFound) && ch.key != p.own { // it was fetched for another extent
-		return c.readPart(ctx, ino, p, c.get(ctx, ino, p), dst)
-	}
-	return whole(p, copy(dst, ch.data[min(p.BlockOff-ch.key.from, int64(len(ch.data))):]), ch.err)
+	return whole(p, copy(dst, ch.data[min(p.BlockOff-ch.from, int64(len(ch.data))):]), nil)
 }
 
 func whole(p part, got int, err error) error {
@@ -198,26 +185,45 @@ func whole(p part, got int, err error) error {
 	return err
 }
 
-// get finds the chunk of p or begins to fetch it.
-func (c *blockCache) get(ctx context.Context, ino file.Ino, p part) *chunk {
+// get finds the chunk in which p begins, or begins to fetch it. The caller must leave that chunk.
+func (c *blockCache) get(ctx context.Context, src *source, p part) (w wantedPart, rest part) {
+	if c.isLocal(p) {
+		return wantedPart{part: p}, part{}
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	ch := c.findLocked(p)
-	if ch == nil {
-		ch = c.addLocked(p, false)
-		c.background(c.fetcher(ctx, ch, ino, p))
+	if w.chunk = c.findLocked(p); w.chunk == nil {
+		from, to := c.rangeOf(p, src.sequential || c.missLocked(p.region()))
+		w.chunk, w.fetches = c.addLocked(p, from, to), true
+		c.background(c.fetcherLocked(ctx, *src, w.chunk, p))
 	}
-	ch.awaited = time.Time{}
-	return ch
+	w.chunk.awaited = time.Time{}
+	w.chunk.users++
+	w.part, rest = p.cut(w.chunk)
+	return w, rest
+}
+
+// rangeOf tells what is fetched for p: its region if more of that is likely to be read, and otherwise the units that
+// stores verify. A worker is given only the bytes that the file has.
+func (c *blockCache) rangeOf(p part, more bool) (from, to int64) {
+	unit := int64(file.ChecksumBytes)
+	if more {
+		unit = chunkBytes
+	}
+	from, to = p.BlockOff/unit*unit, (p.BlockOff+p.Len+unit-1)/unit*unit
+	if c.worker {
+		return max(from, p.own.From), min(to, p.own.To)
+	}
+	return from, to
 }
 
 // readAhead has [from, to) of a file fetched, or read from this node's disk, as far as its content is known and the bounds allow, and tells how far that is.
-func (c *blockCache) readAhead(ctx context.Context, ino file.Ino, content *file.Content, from, to int64) int64 {
+func (c *blockCache) readAhead(ctx context.Context, src *source, content *file.Content, from, to int64) int64 {
 	to = min(to, content.To)
 	var local []part
 	count := 0
 	for p := range parts(content.Extents, from, to) {
-		if count++; count > maxAwaited || !c.isLocal(p) && !c.fetchAhead(ctx, ino, p) {
+		if count++; count > maxAwaited || !c.isLocal(p) && !c.fetchAhead(ctx, src, p) {
 			to = p.Off
 			break
 		}
@@ -239,25 +245,23 @@ func (c *blockCache) readAhead(ctx context.Context, ino file.Ino, content *file.
 	return to
 }
 
-// fetchAhead tells whether the chunk of p is here or on its way.
-func (c *blockCache) fetchAhead(ctx context.Context, ino file.Ino, p part) bool {
+// fetchAhead tells whether all of p is here or on its way.
+func (c *blockCache) fetchAhead(ctx context.Context, src *source, p part) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.findLocked(p) != nil {
-		return true
-	}
-	now, awaited := time.Now(), 0
-	for _, ch := range c.chunks {
-		if now.Before(ch.awaited) {
-			awaited++
+	for now := time.Now(); p.Len > 0; {
+		ch := c.findLocked(p)
+		if ch == nil {
+			if !c.mayAwaitLocked(now) || !c.mayGoAhead() {
+				return false
+			}
+			from, to := c.rangeOf(p, true)
+			ch = c.addLocked(p, from, to)
+			ch.awaited, c.awaited = now.Add(awaitedFor), append(c.awaited, ch)
+			c.goAhead(c.fetcherLocked(ctx, *src, ch, p))
 		}
+		_, p = p.cut(ch)
 	}
-	if awaited >= maxAwaited || !c.mayGoAhead() {
-		return false
-	}
-	ch := c.addLocked(p, true)
-	ch.awaited = now.Add(awaitedFor)
-	c.goAhead(c.fetcher(ctx, ch, ino, p))
 	return true
 }
 
@@ -278,48 +282,18 @@ func (c *blockCache) goAhead(do func(context.Context)) {
 	})
 }
 
-// addLocked makes the chunk of p, in the place of the oldest that is not awaited if there are too many.
-func (c *blockCache) addLocked(p part, early bool) *chunk {
-	if len(c.chunks) >= maxChunks {
-		now := time.Now()
-		c.dropLocked(c.chunks[slices.IndexFunc(c.chunks, func(ch *chunk) bool { return !now.Before(ch.awaited) })])
-	}
-	ch := &chunk{key: c.keyOf(p), early: early, ready: make(chan struct{})}
-	c.chunks = append(c.chunks, ch)
-	return ch
-}
-
-func (c *blockCache) dropLocked(ch *chunk) {
-	if i := slices.Index(c.chunks, ch); i >= 0 {
-		c.chunks = slices.Delete(c.chunks, i, i+1)
-	}
-}
-
-// fetcher returns what fetches the chunk of p for the reader of ctx. It may outlast that read.
-func (c *blockCache) fetcher(ctx context.Context, ch *chunk, ino file.Ino, p part) func(context.Context) {
-	if !c.worker {
-		return func(ctx context.Context) { c.fetch(ctx, ch, ino, p.Nodes) }
-	}
+// fetcherLocked returns what fetches the chunk of p for the reader of ctx. It may outlast that read.
+func (c *blockCache) fetcherLocked(ctx context.Context, src source, ch *chunk, p part) func(context.Context) {
 	who, _ := dc.PrincipalOf(ctx)
-	ch.reader = who.Identity()
 	snapshot := file.SnapshotOf(ctx)
+	if c.worker {
+		ch.readers = []readerKey{src.reader}
+	}
 	return func(ctx context.Context) {
-		ctx = file.WithSnapshot(ctx, snapshot)
-		c.fetch(file.WithOffset(dc.WithPrincipal(ctx, who), p.Off), ch, ino, p.Nodes)
-	}
-}
-
-func (c *blockCache) fetch(ctx context.Context, ch *chunk, ino file.Ino, nodes []dc.NodeID) {
-	defer close(ch.ready)
-	buf := chunkBuffers.Get().(*[chunkBytes]byte)
-	n, err := c.blocks.ReadBlock(ctx, ino, ch.key.block, nodes, ch.key.from, buf[:ch.key.to-ch.key.from])
-	if ch.data, ch.err = buf[:n], err; n < chunkBytes/2 {
-		ch.data = bytes.Clone(ch.data)
-		chunkBuffers.Put(buf)
-	}
-	if err != nil { // the next reader tries again
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.dropLocked(ch)
+		if c.worker {
+			ctx = file.WithOffset(file.WithSnapshot(dc.WithPrincipal(ctx, who), snapshot), p.Off)
+		}
+		data, err := c.load(ctx, src, ch, p.Nodes)
+		c.finish(ch, data, err)
 	}
 }

@@ -117,7 +117,7 @@ func TestManyReadersDoNotPushOutEachOthersChunks(t *testing.T) {
 			})
 		}
 		all.Wait()
-		if kept := len(files[0].fs.blocks.chunks); s.fetches != readers*chunks || kept > maxChunks {
+		if kept := files[0].fs.blocks.bytes; s.fetches != readers*chunks || kept > maxCachedBytes {
 			t.Errorf("%d fetches of %d chunks, %d kept", s.fetches, readers*chunks, kept)
 		}
 	})

@@ -39,6 +39,7 @@ func (f *FS) Control(node uint64) synth.Dir {
 		children = append(children, synth.Named{Name: "stat", Node: f.tallyFile(key+"/stat", dir, synth.StatusText)})
 		children = append(children, synth.Named{Name: "stat.json", Node: f.tallyFile(key+"/stat.json", dir, synth.StatusJSON)})
 	}
+	children = append(children, f.cacheFiles(key, dir == file.Root)...)
 	trash := trashLink{key + "/" + trashName, f, dir}
 	return controlDir{synth.Static(key, append(children, synth.Named{Name: trashName, Node: trash})...), trash}
 }

@@ -59,6 +59,8 @@ type Config struct {
 	Inherited *handover.State
 	// Volumes, if set, keeps rollbacks away from exclusive volumes that are held.
 	Volumes VolumeHolders
+	// Cache, if set, keeps blocks of other nodes on a local disk.
+	Cache diskCache
 }
 
 // FS serves /dc/data. It is a fuse.RawFileSystem for node ids below 1<<63, of which [file.Root] is its root.
@@ -158,7 +160,7 @@ func New(cfg Config) *FS {
 	f.firstOpen, f.losses = make(chan struct{}, 1), newLosses(cfg.Log)
 	f.life, f.first, f.tasksAdopted = ctx, f.last, make(chan struct{})
 	f.blocks = newBlockCache(cfg.Service, cfg.Node)
-	f.blocks.worker = cfg.Worker
+	f.blocks.worker, f.blocks.disk, f.blocks.permit = cfg.Worker, cfg.Cache, f.permitCached
 	f.twinStore.Dir = cfg.SpillDir
 	f.own, f.started = f, time.Now()
 	if cfg.Path != "" {

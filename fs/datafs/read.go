@@ -17,6 +17,7 @@ func timeOf(unixNano int64) time.Time { return time.Unix(0, unixNano) }
 // A view is what one read sees: committed content and what lies over it, taken at one moment.
 type view struct {
 	content *file.Content
+	source  source
 	local   []buffer // later ones over earlier ones
 	localTo int64    // the end of what is written and not published
 	tail    []byte   // at the end of the committed content
@@ -36,6 +37,7 @@ func (n *inode) look(ctx context.Context, off, end int64) (*view, error) {
 			if n.refusesLocked(n.fence) {
 				v = &view{content: c}
 			}
+			v.source = n.fs.blocks.sourceOf(ctx, n.ino, &n.last)
 			n.mu.Unlock()
 			return v, nil
 		}
@@ -112,8 +114,7 @@ func (n *inode) readView(ctx context.Context, v *view, off int64, dst []byte) (i
 		end = v.content.To
 	}
 	dst = dst[:end-off]
-	clear(dst)
-	if err := n.fs.blocks.readContent(ctx, n.ino, &n.readers, v.content, off, dst); err != nil {
+	if err := n.fs.blocks.readContent(ctx, &v.source, &n.readers, v.content, off, dst); err != nil {
 		return 0, err
 	}
 	for i := range v.local {
@@ -126,11 +127,12 @@ func (n *inode) readView(ctx context.Context, v *view, off int64, dst []byte) (i
 	return len(dst), nil
 }
 
-// readContent puts the committed bytes of [off, off+len(dst)) into dst, which is zero.
+// readContent puts the committed bytes of [off, off+len(dst)) into dst, with zeros for what the file lacks.
 func (b *blockCache) readContent(
-	ctx context.Context, ino file.Ino, r *readers, c *file.Content, off int64, dst []byte,
+	ctx context.Context, src *source, r *readers, c *file.Content, off int64, dst []byte,
 ) error {
 	end := min(off+int64(len(dst)), c.Attr.Size)
+	clearGaps(c.Extents, off, end, dst)
 	if end <= off {
 		return nil
 	}
@@ -141,13 +143,24 @@ func (b *blockCache) readContent(
 	}
 	overlayInline(c.Extents, off, dst)
 	w := r.follow(off, end)
-	err := b.read(ctx, ino, c.Extents, off, dst, func() {
+	src.sequential = off == 0 || w != window{}
+	err := b.read(ctx, src, c.Extents, off, dst, func() {
 		if w.from < w.to {
-			r.reached(w, b.readAhead(ctx, ino, c, w.from, w.to))
+			r.reached(w, b.readAhead(ctx, src, c, w.from, w.to))
 		}
 	})
 	if err != nil {
-		return dc.Wrap(err, "read", ino.String())
+		return dc.Wrap(err, "read", src.ino.String())
 	}
 	return nil
+}
+
+// clearGaps zeroes dst, which begins at off, except for what blocks will fill before end.
+func clearGaps(extents []file.Extent, off, end int64, dst []byte) {
+	at := off
+	for p := range parts(extents, off, end) {
+		clear(dst[at-off : p.Off-off])
+		at = p.End()
+	}
+	clear(dst[at-off:])
 }

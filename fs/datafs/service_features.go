@@ -22,6 +22,7 @@ type features struct {
 	opens        openCounter
 	permits      Permits
 	quotaReader  QuotaReader
+	readPermits  readPermitter
 	replicator   Replicator
 	resumer      Resumer
 	snapshotter  Snapshotter
@@ -52,6 +53,7 @@ func featuresOf(s Service) (f features) {
 	f.opens, _ = s.(openCounter)
 	f.permits, _ = s.(Permits)
 	f.quotaReader, _ = s.(QuotaReader)
+	f.readPermits, _ = s.(readPermitter)
 	f.replicator, _ = s.(Replicator)
 	f.resumer, _ = s.(Resumer)
 	f.snapshotter, _ = s.(Snapshotter)

@@ -98,13 +98,14 @@ func (s *snapshotFS) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.L
 
 // read fills all of dst.
 func (h *snapshotHandle) read(ctx context.Context, blocks *blockCache, off int64, dst []byte) error {
-	for clear(dst); len(dst) > 0; {
+	for len(dst) > 0 {
 		c, err := h.contentAt(ctx, off)
 		if err != nil {
 			return err
 		}
 		n := min(int64(len(dst)), c.To-off)
-		if err = blocks.readContent(ctx, h.ino, &h.readers, c, off, dst[:n]); errors.Is(err, dc.NotFound) {
+		src := blocks.sourceOf(ctx, h.ino, &c.Attr)
+		if err = blocks.readContent(ctx, &src, &h.readers, c, off, dst[:n]); errors.Is(err, dc.NotFound) {
 			if _, dropped := h.reader.Stat(ctx, h.ino); dropped != nil {
 				return dropped
 			}

@@ -207,7 +207,7 @@ func (n *Node) open() (net.Listener, error) {
 	n.replicas = &replicas{
 		self: n.id.Node, dir: filepath.Join(n.cfg.Dir, groupsDir), host: host, lead: care.lead, timed: n.clock.ready, grow: n.mayGrow, fatal: n.cfg.Fatal, log: n.log, open: map[dc.GroupID]*member{},
 		bootID: n.cfg.BootID, incarnations: n.directory.allowsIncarnations, greeter: n.greeter,
-		kinds: map[string]replica.Kind{}, makeRoom: n.space.makeRoom, ballastBytes: n.space.ballastBytes,
+		kinds: map[string]replica.Kind{}, makeRoom: n.space.makeRoom, ballastBytes: n.space.releasableBytes,
 		release: n.space.release,
 		full:    n.space.isFull, nearlyFull: n.space.isNearlyFull,
 	}

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
+	"missingos/srv/internal/blockcache"
 )
 
 // The default reserve is 5% of the file system, at least 512 MiB, of a small one a quarter: Badger writes tables through memory maps, so that a disk that
@@ -41,6 +42,8 @@ const (
 )
 
 var (
+	// uncached is what a write deletes cached blocks to have free, at most a little more than the reserve.
+	uncached = amount{bytes: 256 * dc.MiB, inodes: mostInodeReserve}
 	// working is what the ballast is released to keep free, at most half of the reserve.
 	working = amount{bytes: 16 * dc.MiB, inodes: 48}
 	// floor is where no entry is accepted any more, at most a quarter of the reserve.
@@ -155,6 +158,7 @@ type space struct {
 	name    string // of the node
 	reserve uint64 // bytes; 0: reservePercent
 	log     *slog.Logger
+	cache   *blockcache.Cache
 
 	state    atomic.Pointer[spaceState]
 	measured atomic.Int64             // when, Unix nanoseconds
@@ -168,7 +172,34 @@ type space struct {
 func newSpace(dir, name string, reserve uint64, log *slog.Logger) (*space, error) {
 	s := &space{dir: dir, name: name, reserve: reserve, log: log, ballast: openBallast(dir)}
 	s.state.Store(&spaceState{})
+	s.cache = blockcache.New(dir)
+	s.releaseCache(disk.margin) // it has not been counted yet
 	return s, s.measure(true)
+}
+
+// releaseCache deletes cached blocks until the wanted amount is free, or none is left.
+func (s *space) releaseCache(wanted func(disk) amount) {
+	s.cache.Release(func() bool {
+		d, err := measureDisk(s.dir, s.reserve)
+		return err != nil || !d.free.lacks(wanted(d))
+	})
+}
+
+// look measures the disk, and counts the cache of blocks as free. That shrinks by itself long before the reserve, but
+// another program can fill the disk with one call. What the next writes need is then released at once.
+func (s *space) look() (disk, error) {
+	urgent := func(d disk) amount { return d.margin().atMost(uncached, 1) }
+	bytes, files := s.cache.Reclaimable() // first, or a file that is deleted in between would be missing from both
+	d, err := measureDisk(s.dir, s.reserve)
+	if err == nil && d.free.lacks(urgent(d)) {
+		s.releaseCache(urgent)
+		bytes, files = s.cache.Reclaimable()
+		d, err = measureDisk(s.dir, s.reserve)
+	}
+	if !d.needsBallast() {
+		d.free = d.free.plus(amount{uint64(bytes), uint64(files)})
+	}
+	return d, err
 }
 
 // measure looks at the disk. With release, it deletes ballast if hardly anything is free.
@@ -176,7 +207,8 @@ func (s *space) measure(release bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.measured.Store(time.Now().UnixNano())
-	d, err := measureDisk(s.dir, s.reserve)
+	s.cache.CheckSpace()
+	d, err := s.look()
 	for release && err == nil && d.needsBallast() && s.ballast.release() {
 		d, err = measureDisk(s.dir, s.reserve)
 	}
@@ -219,7 +251,7 @@ func (s *space) current() *spaceState {
 // makeRoom releases ballast if the disk needs that at this moment: another program can fill it with one call. It fails
 // if a write through a memory map might still find no space, which would kill the process.
 func (s *space) makeRoom() error {
-	d, err := measureDisk(s.dir, s.reserve)
+	d, err := s.look()
 	if err != nil || !d.needsBallast() {
 		return nil // watch reports what fails
 	}
@@ -235,8 +267,9 @@ func (s *space) makeRoom() error {
 	return nil
 }
 
-// release deletes ballast until so many bytes are free, or none is left.
+// release deletes cached blocks and ballast until so many bytes are free, or none is left.
 func (s *space) release(freeBytes int64) {
+	s.releaseCache(func(disk) amount { return amount{bytes: uint64(max(freeBytes, 0))} })
 	s.mu.Lock()
 	for {
 		d, err := measureDisk(s.dir, s.reserve)
@@ -266,7 +299,11 @@ func (s *space) sizes() (free, total uint64) {
 	return now.free.bytes, now.totalBytes
 }
 
-func (s *space) ballastBytes() int64 { return int64(s.state.Load().ballast.bytes) }
+// releasableBytes is what release can free.
+func (s *space) releasableBytes() int64 {
+	cached, _ := s.cache.Reclaimable()
+	return int64(s.state.Load().ballast.bytes) + cached
+}
 
 func (s *space) isFull() bool { return s.state.Load().full != nil }
 

@@ -17,6 +17,7 @@ import (
 	"missingos/srv/dc/span"
 	"missingos/srv/dcpb"
 	"missingos/srv/guard"
+	"missingos/srv/internal/blockcache"
 	"missingos/srv/replica"
 )
 
@@ -54,6 +55,8 @@ type Env struct {
 	ClockOffset func() time.Duration
 	// Disk describes the file system that holds Dir, as measured within the last second.
 	Disk func() Disk
+	// BlockCache is started and closed by /dc/data. The node takes its space back when needed, so that counts as free.
+	BlockCache *blockcache.Cache
 	// Formats must allow the format of a release before anything that the release before it cannot safely ignore is
 	// proposed, sent or stored. Trees read it through [Env.Gates].
 	Formats dc.Formats

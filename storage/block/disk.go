@@ -151,7 +151,7 @@ func (s *Set) openDevice(d *device, create bool) error {
 		}
 	}
 	cfg := s.cfg.Config
-	cfg.ReserveBytes, cfg.Full = 0, nil // those are about the node's own disk
+	cfg.ReserveBytes, cfg.Full, cfg.CachedBytes = 0, nil, nil // those are about the node's own disk
 	return d.open(cfg, s.cfg.Owner, create)
 }
 

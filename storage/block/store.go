@@ -35,6 +35,8 @@ type Config struct {
 	ReserveBytes int64
 	// Full, if set, tells whether to refuse new blocks whatever space is free. It must not block.
 	Full func() bool
+	// CachedBytes, if set, is space on the disk that is given up as blocks need it. It must not block.
+	CachedBytes func() int64
 	// Compress tells whether blocks may be compressed now. Once one is, no version before 0.10.0 opens the store. Default: never.
 	Compress func() bool
 	// Fatal is called once when an fsync or the directory fails. Default: only log.
@@ -346,6 +348,10 @@ func (s *Store) measure() {
 	s.mu.Lock()
 	fresh := time.Since(s.freeAt) <= spaceFresh
 	s.mu.Unlock()
+	var cached int64
+	if s.cfg.CachedBytes != nil {
+		cached = s.cfg.CachedBytes()
+	}
 	var st unix.Statfs_t
 	if fresh || unix.Statfs(s.cfg.Dir, &st) != nil {
 		return
@@ -354,6 +360,7 @@ func (s *Store) measure() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.size, s.free, s.freeAt = size, int64(st.Bavail)*st.Bsize-cmp.Or(s.cfg.ReserveBytes, size/20), time.Now()
+	s.free += cached
 }
 
 // freeLocked is how many bytes may still be written, as last measured.

@@ -133,7 +133,7 @@ func (w *world) start() []workload {
 	if w.has(queues) {
 		all = append(all, startQueue(w))
 	}
-	return append(all, startVolume(w), startResidents(w), startMappings(w))
+	return append(all, startVolume(w), startResidents(w), startMappings(w), startDatasets(w))
 }
 
 // note adds a line to the history of a subject.

@@ -108,6 +108,8 @@ var controlFiles = []controlFile{
 	{"data/.dc/locks", everybody, nobody, ""},
 	{"data/.dc/writeback", everybody, nobody, ""},
 	{"data/.dc/writeback.json", everybody, nobody, ""},
+	{"data/.dc/cache", everybody, nobody, ""},
+	{"data/.dc/cache.json", everybody, nobody, ""},
 	{"data/.dc/stat", everybody, nobody, ""},
 	{"data/.dc/stat.json", everybody, nobody, ""},
 	{"data/NAME/.dc/ctl", everybody, owner, "remove-tree UID"},

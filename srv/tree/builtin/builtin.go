@@ -38,6 +38,8 @@ type Settings struct {
 	DNS string
 	// Disks are the directories of further disks for blocks.
 	Disks DiskList
+	// CacheBytes is the disk space for blocks of other nodes. 0 is a tenth of the disk, and a negative number none.
+	CacheBytes int64
 	// TaskCgroup is the directory of the delegated cgroup below which tasks run; "" is none.
 	TaskCgroup string
 }

@@ -14,6 +14,7 @@ import (
 	"missingos/srv/data/writeback"
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
+	"missingos/srv/internal/blockcache"
 	"missingos/srv/internal/disks"
 	"missingos/srv/replica"
 	"missingos/srv/tree"
@@ -52,14 +53,16 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 		b.data.Close()
 		return tree.Parts{}, errors.Join(err, store.Close())
 	}
+	b.startBlockCache(env)
 	files := datafs.New(datafs.Config{
 		Service: cache, Path: filepath.Join(env.Mountpoint, "data"), Door: env.Door, Node: env.Node, Log: env.Log,
-		Auth: env.Auth, Worker: env.Worker, Formats: env.Gates(), SpillDir: env.Dir,
+		Auth: env.Auth, Worker: env.Worker, Formats: env.Gates(), SpillDir: env.Dir, Cache: env.BlockCache,
 		Shim: new(b.core.Keeper), Inherited: env.Inherited, Volumes: client.NewJobs(env.Client),
 	})
 	marks, err := files.Recover(filepath.Join(env.Dir, "unsynced"), func(a *work.Attempt) { b.tasks.Kill(a) })
 	if err != nil {
 		err = errors.Join(err, files.Close(context.Background()))
+		env.BlockCache.Close()
 		b.data.Close()
 		return tree.Parts{}, errors.Join(err, store.Close())
 	}
@@ -83,6 +86,7 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 			return b.data.PrepareRestart(ctx)
 		},
 		Close: func(ctx context.Context) error {
+			defer env.BlockCache.Close()
 			defer b.data.Close()
 			if next := env.Handover(); next != nil {
 				// The last changes are committed under the locks. Those are saved even if that has used up ctx.
@@ -107,6 +111,13 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 		parts.Run = append(parts.Run, func(ctx context.Context) { local.AdjustRate(ctx, store, env.Address) })
 	}
 	return parts, nil
+}
+
+func (b *set) startBlockCache(env *tree.Env) {
+	env.BlockCache.Start(blockcache.Config{
+		Cluster: env.Cluster, MaxBytes: b.settings.CacheBytes, ReserveBytes: int64(env.Disk().Reserve), Log: env.Log,
+	})
+	env.Registry.MustRegister(env.BlockCache.Metrics()...)
 }
 
 func (b *set) dataService(env *tree.Env) *data.Service {

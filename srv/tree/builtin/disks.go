@@ -45,6 +45,10 @@ func (b *set) openDisks(env *tree.Env) (*block.Set, error) {
 			ReserveBytes: int64(reserve + min(reserve/4, dc.GiB)), MaxBytes: b.core.StoreBytes,
 			Full:     func() bool { return env.Disk().Shortage != "" },
 			Compress: func() bool { return true },
+			CachedBytes: func() int64 {
+				bytes, _ := env.BlockCache.Reclaimable()
+				return bytes
+			},
 		},
 		Owner: block.Owner(env.Cluster, env.Node), Disks: b.settings.Disks.dirs(),
 		Allowed:  env.Gates().Gate(dc.Format013), // 0.12 would not find the blocks of other disks

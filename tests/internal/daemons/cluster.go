@@ -92,6 +92,11 @@ func (c *Cluster) must(err error) {
 // Mount returns where a node of the cluster in dir is mounted.
 func Mount(dir string, node int) string { return filepath.Join(dir, fmt.Sprint("n", node), "dc") }
 
+// StateDir returns the directory of a node of the cluster in dir.
+func StateDir(dir string, node int) string {
+	return filepath.Join(dir, fmt.Sprint("n", node), "disk", "state")
+}
+
 func (c *Cluster) path(node int, names ...string) string {
 	return filepath.Join(c.Dir, fmt.Sprint("n", node), filepath.Join(names...))
 }
@@ -109,7 +114,7 @@ func (c *Cluster) add(node int, command string) {
 		_ = syscall.Unmount(c.path(node, "disk"), syscall.MNT_DETACH)
 	})
 	c.Nets[node].Sh("%s/dcd %s --dir %s --listen %s:%d --name n%d --mount %s",
-		c.bin, command, c.path(node, "disk", "state"), netns.Address(node), port, node, mount)
+		c.bin, command, StateDir(c.Dir, node), netns.Address(node), port, node, mount)
 	c.start(node)
 }
 
@@ -130,7 +135,7 @@ func (c *Cluster) start(node int) {
 	log, err := os.OpenFile(c.path(node, "log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
 	c.must(err)
 	defer log.Close()
-	daemon := c.Nets[node].Command(c.bin+"/dcd", "run", "--reserve", reserve, "--dir", c.path(node, "disk", "state"))
+	daemon := c.Nets[node].Command(c.bin+"/dcd", "run", "--reserve", reserve, "--dir", StateDir(c.Dir, node))
 	daemon.Stderr = log
 	c.must(daemon.Start())
 	c.daemons[node] = daemon
