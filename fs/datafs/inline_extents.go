@@ -29,20 +29,35 @@ func (p *inlinePause) lasts() bool {
 	return began != nil && time.Since(*began) < inlinePauseFor
 }
 
-// carry puts what pack has made into the commit itself, and tells whether that is possible. Write-back has its own
-// way of saving the round, and a file with its own number of copies is to have that number. One without a name may be
-// an S3 object that is about to record its version, which the leader's move would raise.
-func (n *inode) carry(blocks [][]byte, commit *file.Commit) bool {
-	service := n.fs.inliner
+// mayCarry tells whether the file can get inline extents now. Write-back has its own way of saving the round, and a
+// file with its own number of copies is to have that number. One without a name may be an S3 object that is about to
+// record its version, which the leader's move would raise.
+func (n *inode) mayCarry() bool {
 	n.mu.Lock()
 	nameless := n.nameless
 	n.mu.Unlock()
-	if service == nil || nameless || len(blocks) > 1 || len(blocks[0]) > file.MaxInlineCommitBytes ||
-		n.tree.Load() != 0 || n.attr().Layout.Replicas() != file.Replicas || n.fs.inlinePause.lasts() ||
-		n.fs.cfg.Formats.Check(dc.Format013) != nil {
+	return n.fs.inliner != nil && !nameless && n.tree.Load() == 0 && n.attr().Layout.Replicas() == file.Replicas &&
+		!n.fs.inlinePause.lasts() && n.fs.cfg.Formats.Check(dc.Format013) == nil
+}
+
+// suitsInode tells whether to offer r for the inode's inline run. c is the content, if that is known.
+//
+// An overwrite in a larger file becomes an inline extent instead. In the inode, it would be written again by each later
+// commit. And if the inode has another run, the offer costs a refused commit and a page of extents.
+func (n *inode) suitsInode(c *file.Content, r run) bool {
+	if len(r.data) > dc.InlineFileBytes || c != nil && !fitsInline(c, r.off, len(r.data)) {
 		return false
 	}
-	l, err := service.InlineBlock(blocks[0])
+	size := n.attr().Size
+	return size <= file.MaxInlineCommitBytes || r.end() > size || !n.mayCarry()
+}
+
+// carry puts what pack has made into the commit itself, and tells whether that is possible.
+func (n *inode) carry(blocks [][]byte, commit *file.Commit) bool {
+	if len(blocks) > 1 || len(blocks[0]) > file.MaxInlineCommitBytes || !n.mayCarry() {
+		return false
+	}
+	l, err := n.fs.inliner.InlineBlock(blocks[0])
 	if err != nil {
 		return false
 	}

@@ -52,6 +52,23 @@ func TestASmallOverwriteTravelsInItsCommit(t *testing.T) { // not parallel: a fo
 	overwriteUntil(t, c, &watchedCommits{Data: c.Client(1)}, func(l file.Location) bool { return len(l.Inline) > 0 })
 }
 
+func TestAPageOfALargeFileIsNotOfferedToItsInode(t *testing.T) { // not parallel, likewise
+	service := &watchedCommits{Data: datatest.New(t, 3).Client(1)}
+	name := mountOf(t, service, 1) + "/f"
+	check(t, os.WriteFile(name, []byte(pattern(100_000)), 0o644))
+	fd := open(t, name, unix.O_RDWR, 0)
+	eventually(t, func() error { // a new leader refuses inline extents at first
+		service.take()
+		_, err := unix.Pwrite(fd, []byte(pattern(4096)), 8192)
+		check(t, err)
+		check(t, unix.Fdatasync(fd))
+		if commits := service.take(); len(commits) != 1 || len(commits[0].Pieces) != 1 {
+			return fmt.Errorf("%d commits, and not one with an extent", len(commits))
+		}
+		return nil
+	})
+}
+
 func TestARefusedInlineExtentGoesToDiskAsABlock(t *testing.T) { // not parallel, likewise
 	var asked atomic.Bool
 	c := datatest.New(t, 3, datatest.Through(func(

@@ -93,7 +93,7 @@ func (n *inode) publishRuns(ctx context.Context) error {
 	c, mtime := n.known()
 	commit := &file.Commit{Ino: n.ino, Mtime: mtime}
 	last := len(runs) == len(n.flushing.runs)
-	if r := runs[0]; len(runs) == 1 && len(r.data) <= dc.InlineFileBytes && (c == nil || fitsInline(c, r.off, len(r.data))) {
+	if r := runs[0]; len(runs) == 1 && n.suitsInode(c, r) {
 		commit.InlineOff, commit.Inline = r.off, r.data
 		attr, err := n.commit(ctx, commit, nil, last)
 		if err == nil {
