@@ -21,7 +21,8 @@ import (
 
 const (
 	maxInlineExtentBytes = 32 * dc.MiB     // in the files of a group
-	inlineEvery          = 2 * time.Second // the pause between two passes
+	inlineEvery          = 2 * time.Second // the longest pause between two passes
+	minInlinePause       = 100 * time.Millisecond
 )
 
 // checkInline checks a request that brings so many bytes of inline extents.
@@ -62,10 +63,13 @@ func (s *Service) refuseInline(ctx context.Context, q *dcpb.DataCommitRequest) (
 // tendInline makes a pass whenever there may be inline extents, until ctx ends.
 func (s *Service) tendInline(ctx context.Context, r replica.Replica, t *term) {
 	var clean uint64 // t.applied before a pass that left nothing
+	left, rest := int64(maxInlineExtentBytes), inlineEvery
 	for ctx.Err() == nil {
-		rest := inlineEvery
-		if at, before := t.applied.Load(), t.inlineBytes.Load(); at != clean || before > 0 {
-			left, err := s.moveInline(ctx, r)
+		at, before := t.applied.Load(), t.inlineBytes.Load()
+		rest = nextInlinePause(rest, before-left)
+		if at != clean || before > 0 {
+			var err error
+			left, err = s.moveInline(ctx, r)
 			if s.report(ctx, r, "inline extents", err); err != nil { // writers are to meet the failure themselves
 				left, rest = maxInlineExtentBytes, compactBackoff
 			}
@@ -74,6 +78,12 @@ func (s *Service) tendInline(ctx context.Context, r replica.Replica, t *term) {
 		}
 		retry.Sleep(ctx, rest)
 	}
+}
+
+// nextInlinePause is how long writers take to fill a quarter of the limit, if the last pause brought so many bytes.
+func nextInlinePause(last time.Duration, admittedBytes int64) time.Duration {
+	pause := last * (maxInlineExtentBytes / 4) / time.Duration(max(admittedBytes, 1))
+	return min(max(pause, minInlinePause), inlineEvery)
 }
 
 // moveInline moves the group's inline extents into blocks, and tells how many bytes it has to leave for now.

@@ -126,6 +126,21 @@ func TestInlineExtentsAreBoundedWhileNoBlockCanBeStored(t *testing.T) {
 	})
 }
 
+func TestAFastWriterOfInlineExtentsIsNotRefused(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := treeOf(t, datatest.New(t, 3), 2)
+		x.run("create f")
+		synctest.Wait()
+		p := noise(1, file.MaxInlineCommitBytes)
+		for _, bytesPerSecond := range []int{8 * dc.MiB, 20 * dc.MiB} {
+			for began := time.Now(); time.Since(began) < 2*time.Second; {
+				x.must(x.writeInline("f", 0, p))
+				time.Sleep(time.Second / time.Duration(bytesPerSecond/len(p)))
+			}
+		}
+	})
+}
+
 func TestTheRetryOfAnAppliedInlineCommitIsNotRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var lose atomic.Bool
