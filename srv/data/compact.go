@@ -39,6 +39,9 @@ const (
 	// A stretch is copied if that saves so many extents, or frees half of what it holds and at least so many bytes.
 	worthJoints = 128
 	worthDead   = 256 * dc.KiB
+	// busyJoints replaces worthJoints for a full stretch of a busy file. Random pages of 4 KiB make so many when they
+	// have overwritten half of it.
+	busyJoints = 768
 
 	wearShare      = 4   // a file is gone through when one in so many of its extents is new, or of its bytes overwritten: so looking costs a constant a write
 	turnStretches  = 256 // that are looked at before the next file has its turn
@@ -114,13 +117,23 @@ func (s *Service) compactTurn(ctx context.Context, r replica.Replica, p *pass) e
 			return err
 		}
 		p.at = stretch.Extents[n-1].End()
-		if stretch.Joints >= worthJoints || stretch.Dead >= max(stretch.Bytes/2, worthDead) {
+		if worthCopying(stretch, p.busy) {
 			p.extents += n - stretch.Joints
 			return s.compact(ctx, r, &command.DataCompact{Ino: uint64(p.ino)}, stretch)
 		}
 		p.extents += n
+		p.postponed = p.postponed || worthCopying(stretch, false)
 	}
 	return nil
+}
+
+// worthCopying asks for more of a busy file, whose writer would soon fragment the copy again.
+func worthCopying(s data.Stretch, busy bool) bool {
+	joints := worthJoints
+	if busy {
+		joints = max(joints, int(busyJoints*s.Bytes/dc.MaxBlockBytes))
+	}
+	return s.Joints >= joints || s.Dead >= max(s.Bytes/2, worthDead)
 }
 
 // compact copies a stretch into a new block, which is on disk before the old ones can go. If the outcome is unknown that is left to the collection of orphans.

@@ -33,6 +33,30 @@ func TestSliversDoNotKeepLargeBlocks(t *testing.T) {
 	})
 }
 
+func TestABusyFileIsCompactedWhenItsWriterPauses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const writes, pageBytes = 200, 4096
+		c := datatest.New(t, 3)
+		a, want := create(t, c, "f"), noise(0, dc.MaxBlockBytes)
+		write(t, c, 1, a.Ino, 0, bytes.Clone(want))
+		for i := range writes {
+			off, p := 2*i*pageBytes, noise(uint64(i+1), pageBytes)
+			write(t, c, 2, a.Ino, int64(off), p)
+			copy(want[off:], p)
+			time.Sleep(100 * time.Millisecond)
+		}
+		for _, extents := range []int{2 * writes, 1} {
+			if got, err := c.Client(3).Content(as(t, 3), a.Ino, 0); err != nil || len(got.Extents) != extents {
+				t.Fatalf("%d extents, want %d: %v", len(got.Extents), extents, err)
+			}
+			time.Sleep(15 * time.Second)
+		}
+		if got, err := read(t, c, 3, a.Ino); err != nil || !bytes.Equal(got, want) {
+			t.Errorf("the file has changed: %v", err)
+		}
+	})
+}
+
 func TestACopyThatIsNotOnTwoDisksReplacesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var refused atomic.Int32

@@ -3,6 +3,7 @@ package data
 import (
 	"context"
 	"sync"
+	"time"
 
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
@@ -10,6 +11,13 @@ import (
 
 // maxWorn is of how many files a leader knows how they were written. Beyond it one that is not due is forgotten.
 const maxWorn = 16_384
+
+const (
+	// A file is busy while it is overwritten at a rate that would replace all its bytes within busyTurnover. With
+	// random pages of 4 KiB, a copied stretch then has worthJoints again within a minute.
+	busyTurnover = 16 * time.Minute
+	busyFor      = 5 * time.Second // after the last write, at most
+)
 
 // wornFiles counts what is written to files, and queues those that are due for a pass.
 type wornFiles struct {
@@ -19,6 +27,9 @@ type wornFiles struct {
 	files map[file.Ino]*wornFile
 	queue []pass
 	ahead map[file.Ino]bool
+	// postponed files get another pass when they are no longer busy. None of them is in a pass.
+	postponed map[file.Ino]*wornFile
+	reviewed  time.Time // when those were last looked at
 }
 
 // A wornFile is what was written to a file since its last pass began.
@@ -28,7 +39,18 @@ type wornFile struct {
 	allocated int64 // as of the last write
 	extents   int   // as the last pass left them
 	passing   bool
+	busyUntil time.Time
 }
+
+// overwritten adds the bytes' share of busyTurnover to busyUntil. That starts busyFor in the past, so that occasional
+// writes do not make the file busy.
+func (f *wornFile) overwritten(bytes int64) {
+	share := min(1, float64(bytes)/float64(max(f.allocated, 1)))
+	left := max(time.Until(f.busyUntil), -busyFor) + time.Duration(share*float64(busyTurnover))
+	f.busyUntil = time.Now().Add(min(left, busyFor))
+}
+
+func (f *wornFile) isBusy() bool { return time.Now().Before(f.busyUntil) }
 
 // A pass is one way through a file.
 type pass struct {
@@ -36,10 +58,14 @@ type pass struct {
 	at      int64
 	extents int // before at
 	done    bool
+
+	busy      bool // the file, as of this turn
+	postponed bool // a stretch was left only because of that
 }
 
 func (w *wornFiles) init() {
 	w.kick, w.files, w.ahead = make(chan struct{}, 1), map[file.Ino]*wornFile{}, map[file.Ino]bool{}
+	w.postponed = map[file.Ino]*wornFile{}
 }
 
 func (w *wornFiles) note(ino file.Ino, pieces int, bytes, allocated int64) {
@@ -53,7 +79,9 @@ func (w *wornFiles) note(ino file.Ino, pieces int, bytes, allocated int64) {
 		f = &wornFile{allocated: allocated}
 		w.files[ino] = f
 	}
-	f.pieces, f.freed, f.allocated = f.pieces+pieces, f.freed+max(0, f.allocated+bytes-allocated), allocated
+	freed := max(0, f.allocated+bytes-allocated)
+	f.pieces, f.freed, f.allocated = f.pieces+pieces, f.freed+freed, allocated
+	f.overwritten(freed)
 	if f.passing && f.freed > max(allocated, aheadBytes) {
 		w.ahead[ino] = true
 	}
@@ -67,6 +95,7 @@ func (w *wornFiles) roomLocked() bool {
 	for ino, f := range w.files { // any one
 		if !f.passing {
 			delete(w.files, ino)
+			delete(w.postponed, ino)
 		}
 		return !f.passing
 	}
@@ -78,6 +107,11 @@ func (w *wornFiles) considerLocked(ino file.Ino, f *wornFile) {
 	if f.passing || f.pieces < max(worthJoints, f.extents/wearShare) && f.freed < max(wearShare*worthDead, f.allocated/wearShare) {
 		return
 	}
+	w.beginLocked(ino, f)
+}
+
+func (w *wornFiles) beginLocked(ino file.Ino, f *wornFile) {
+	delete(w.postponed, ino)
 	f.pieces, f.freed, f.passing = 0, 0, true
 	w.queue = append(w.queue, pass{ino: ino})
 	chans.Wake(w.kick)
@@ -87,19 +121,39 @@ func (w *wornFiles) considerLocked(ino file.Ino, f *wornFile) {
 func (w *wornFiles) next(ctx context.Context) (_ pass, ok bool) {
 	for ctx.Err() == nil {
 		w.mu.Lock()
+		w.reviewLocked()
 		if len(w.queue) > 0 {
 			p := w.queue[0]
+			p.busy = w.files[p.ino].isBusy()
 			w.queue = w.queue[1:]
 			w.mu.Unlock()
 			return p, true
 		}
+		var review <-chan time.Time
+		if len(w.postponed) > 0 {
+			review = time.After(busyFor)
+		}
 		w.mu.Unlock()
 		select {
+		case <-review:
 		case <-w.kick:
 		case <-ctx.Done():
 		}
 	}
 	return pass{}, false
+}
+
+// reviewLocked begins a pass for each postponed file that is no longer busy.
+func (w *wornFiles) reviewLocked() {
+	if time.Since(w.reviewed) < busyFor {
+		return
+	}
+	w.reviewed = time.Now()
+	for ino, f := range w.postponed {
+		if !f.isBusy() {
+			w.beginLocked(ino, f)
+		}
+	}
 }
 
 // turned takes in how far a pass has come, and tells whether some writer is ahead.
@@ -109,6 +163,9 @@ func (w *wornFiles) turned(p pass) (hurry bool) {
 	if f := w.files[p.ino]; p.done {
 		f.passing, f.extents = false, p.extents
 		delete(w.ahead, p.ino)
+		if p.postponed {
+			w.postponed[p.ino] = f
+		}
 		w.considerLocked(p.ino, f)
 	} else {
 		w.queue = append(w.queue, p)

@@ -2,6 +2,8 @@ package data
 
 import (
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -28,6 +30,29 @@ func TestWhenAFileIsDueForAPass(t *testing.T) {
 		if got := len(w.queue) > 0; got != c.due {
 			t.Errorf("%s: due is %v", name, got)
 		}
+	}
+}
+
+func TestWhenAFileIsBusy(t *testing.T) {
+	for name, c := range map[string]struct {
+		size, grows int64
+		busy        bool
+	}{
+		"overwrites":             {256 * dc.MiB, 0, true},
+		"the same in a huge one": {16_000 * dc.GiB, 0, false},
+		"appends":                {256 * dc.MiB, dc.MiB, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var w wornFiles
+			w.init()
+			for i := range int64(60) {
+				time.Sleep(time.Second)
+				w.note(7, 256, dc.MiB, c.size+i*c.grows)
+			}
+			if p, _ := w.next(t.Context()); p.busy != c.busy {
+				t.Errorf("%s: busy is %v", name, p.busy)
+			}
+		})
 	}
 }
 
