@@ -92,7 +92,7 @@ func (ctlFile) Parallel() bool { return true }
 
 // Open refuses a user 0 who is not all that the machine takes it for. Elsewhere the kernel checks first; of the names in a tree it never hears.
 func (c ctlFile) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
-	who := c.fs.opener(ctx)
+	who := c.fs.opener(synth.WithGroups(ctx)) // a task on the host that acts as a user brings no groups
 	if who.UID == 0 && flags&unix.O_ACCMODE != unix.O_RDONLY && !synth.Reopened(ctx) && !synth.Privileged(ctx) {
 		return nil, dc.Errorf(dc.Denied, "open", ".dc/ctl",
 			"user 0 needs CAP_DAC_OVERRIDE and CAP_FOWNER to write to it, and tasks and containers do not have them "+
