@@ -22,4 +22,6 @@ const (
 	joinTimeout   = time.Hour        // for an earlier request to complete the same upload
 	progressEvery = 5 * time.Second  // white space is sent during a copy or a completion
 	keyLifetime   = time.Second      // of a key and its user in memory
+
+	createFileLifetime = time.Second // for which an open .dc/create is used
 )

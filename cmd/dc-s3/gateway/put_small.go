@@ -49,11 +49,14 @@ func (r *request) putSmall(key string, b body, rec *record) error {
 
 // create stores an object under a new key with one commit. Unless it is done, it has made directories at most.
 func (r *request) create(path, name string, content []byte, rec record) (done bool, _ error) {
-	dir, err := r.makeDirs(path)
-	if err != nil {
-		return false, nil
+	dir := r.bucket // to open it again would ask the leader for its mode during other puts
+	if path != "" {
+		var err error
+		if dir, err = r.makeDirs(path); err != nil {
+			return false, nil
+		}
+		defer dir.Close()
 	}
-	defer dir.Close()
 	if r.store.replacing.Load() { // a refusal costs a commit, but looking first would halve the rate of new keys
 		if _, err := dir.stat(name); err != unix.ENOENT {
 			return false, nil
@@ -72,12 +75,12 @@ func (r *request) create(path, name string, content []byte, rec record) (done bo
 	if len(line) > dc.MaxCtlBytes {
 		return false, nil
 	}
-	ctl, err := dir.open(".dc/create", unix.O_WRONLY)
+	ctl, err := r.store.creates.open(dir, r.user)
 	if err != nil {
 		return false, nil
 	}
-	defer ctl.Close()
 	_, err = unix.Write(ctl.fd(), line)
+	r.store.creates.release(ctl, err)
 	errno, _ := errors.AsType[unix.Errno](err)
 	switch errno {
 	case unix.EOPNOTSUPP: // the upgrade is not finalized

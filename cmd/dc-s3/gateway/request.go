@@ -35,6 +35,7 @@ type store struct {
 	hashing  singleflight.Group
 	listings listingCache
 	records  recordCache
+	creates  createFiles
 
 	noCreateUntil              atomic.Int64 // in Unix seconds; see createPause
 	replacing                  atomic.Bool  // the last small object had a key that existed

@@ -102,6 +102,7 @@ func (s *Server) SweepUploads(ctx context.Context) { s.store.sweepUploads(ctx) }
 
 // Serve serves until ctx ends, and then lets the running requests finish.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
+	defer s.store.creates.closeIdle()
 	l = listener{l, s.tls}
 	ended := make(chan error, 1)
 	go func() { ended <- s.app.Listener(l, fiber.ListenConfig{DisableStartupMessage: true}) }()
