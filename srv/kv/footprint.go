@@ -29,6 +29,7 @@ type footprint struct {
 	prepare *command.KVPrepare // the command itself, if it is one
 
 	// These have the existing rows that it may change or hand to another group. Their leases must end first.
+	// Unless changed is empty, it also covers all that it may create; see shortlease.Table.ViewOf.
 	changed []shortlease.Key
 	removed []shortlease.Key // those of them that may go away
 	tree    shortlease.Key   // the one of them whose change can affect what is below it

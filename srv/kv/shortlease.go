@@ -32,7 +32,11 @@ func (s *Service) viewFor(ctx context.Context, op string, r getRequest, fn func(
 	if err != nil {
 		return err
 	}
-	return t.shortLeases.View(ctx, t.r, withTable(op, r.GetTable(), fn))
+	var read shortlease.Key // the whole group
+	if one, ok := r.(*dcpb.KVGetRequest); ok {
+		read = leaseKey(one.Table, one.Key)
+	}
+	return t.shortLeases.ViewOf(ctx, t.r, read, withTable(op, r.GetTable(), fn))
 }
 
 // grantShort adds a short lease to the reply about a row if it can, and with it the value if that is small.

@@ -164,3 +164,33 @@ func TestWhenALeaderThatIsCutOffStillAnswers(t *testing.T) {
 		})
 	}
 }
+
+func TestAViewOfOneKeyDisregardsOtherChanges(t *testing.T) {
+	for _, c := range []struct {
+		changed []Key
+		answers bool
+	}{
+		{[]Key{{Table: 1, Name: "a/bc"}, {Table: 1, Name: "b"}, {Table: 2}}, true},
+		{[]Key{{Table: 1, Name: "b"}, {Table: 1, Name: "a/b"}}, false},
+		{[]Key{{Table: 1, Name: "a"}}, false},
+		{[]Key{{Table: 1, Name: "a/b/c"}}, false},
+		{[]Key{{Table: 1}}, false},
+		{[]Key{{Expires: true}}, false},
+		{nil, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			table, leader, read := &Table{}, &slowLeader{}, func(storage.Reader) error { return nil }
+			if err := table.View(t.Context(), leader, read); err != nil {
+				t.Fatal(err)
+			}
+			leader.cutOff = true
+			table.Change(1, other, c.changed)
+			if err := table.ViewOf(t.Context(), leader, Key{Table: 1, Name: "a/b"}, read); (err == nil) != c.answers {
+				t.Errorf("during a change of %v: %v", c.changed, err)
+			}
+			if table.View(t.Context(), leader, read) == nil {
+				t.Errorf("a view of the group was answered during a change of %v", c.changed)
+			}
+		})
+	}
+}

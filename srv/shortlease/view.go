@@ -23,9 +23,15 @@ var confirmedFor = leaseclock.Usable(LeadAfter) - dc.ShortLease
 // that, and serves nothing for LeadAfter. It does commit what this leader has proposed, and its replicas show that, so
 // the majority is always asked while a change is under way or has an unknown outcome.
 func (t *Table) View(ctx context.Context, r replica.Replica, fn func(storage.Reader) error) error {
+	return t.ViewOf(ctx, r, Key{}, fn)
+}
+
+// ViewOf is [Table.View] for a read of nothing but key, and so disregards changes of other values. A change that names
+// any keys must name all that it creates.
+func (t *Table) ViewOf(ctx context.Context, r replica.Replica, key Key, fn func(storage.Reader) error) error {
 	t.mu.Lock()
 	g, now := t.groupLocked(r.Group()), time.Now()
-	current := leaseclock.Valid(g.confirmedUntil) && g.unknown.IsZero() && !g.Changing()
+	current := leaseclock.Valid(g.confirmedUntil) && g.unknown.IsZero() && !g.Affects(key)
 	t.mu.Unlock()
 	if current {
 		return r.Local(fn)

@@ -130,6 +130,16 @@ func (e *Expiring) End(c *Change) (ended time.Time) {
 // Changing tells whether any change is under way.
 func (e *Expiring) Changing() bool { return e.underWay > 0 }
 
+// Affects tells whether a change that is under way may alter what a lookup of key finds: it names the key, something
+// above or below it, or nothing at all.
+func (e *Expiring) Affects(key Key) bool {
+	value := Key{Table: key.Table, Name: key.Name, Expires: true}
+	related := func(k Key) bool { return k.Covers(value) || key.Covers(k) }
+	return e.Changing() && slices.ContainsFunc(e.changes, func(c *Change) bool {
+		return c.ended.IsZero() && (len(c.keys) == 0 || slices.ContainsFunc(c.keys, related))
+	})
+}
+
 // Pause refuses leases on all that is read before a time.
 func (e *Expiring) Pause(until time.Time) { e.resume = later(e.resume, until) }
 
