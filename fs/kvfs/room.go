@@ -181,6 +181,8 @@ type dir struct {
 	sight sight
 }
 
+var _ synth.DeferringCreator = (*dir)(nil)
+
 func (d *dir) Key() string { return key(d.table, d.path, true) }
 
 // Name implements synth.IDKeyed, for the directory that is the table.
@@ -285,6 +287,20 @@ func (d *dir) Create(ctx context.Context, name string, flags, mode uint32) (synt
 		return nil, nil, dc.Errorf(dc.Exists, "kv.create", name, "the name .dc is reserved for control files")
 	}
 	return d.createRow(ctx, join(d.path, segmentOf(name)), flags, mode)
+}
+
+// KeyToCreate implements synth.DeferringCreator. In a sticky directory the kernel judges the owner that the answer to
+// CREATE names (fs.protected_regular), and that may be another user who has made the row a moment before.
+func (d *dir) KeyToCreate(ctx context.Context, name string) string {
+	t, err := current(ctx, d.store, d.table)
+	mode := t.Mode
+	if r := d.sight.last.Load(); r != nil {
+		mode = r.Mode
+	}
+	if err != nil || mode&unix.S_ISVTX != 0 {
+		return ""
+	}
+	return key(d.table, join(d.path, segmentOf(name)), false)
 }
 
 func (d *dir) Mkdir(ctx context.Context, name string, mode uint32) (synth.Node, error) {

@@ -112,6 +112,9 @@ func (s *Server) readDir(cancel <-chan struct{}, in *fuse.ReadIn, add func(fuse.
 	}
 	ctx, done, err := d.by.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
+	if err == nil && in.Offset == 0 {
+		err = s.awaitCreations(ctx, func(c *creation) bool { return c.in.NodeId == in.NodeId })
+	}
 	if err != nil {
 		return s.door.Status(ctx, err)
 	}

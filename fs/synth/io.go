@@ -9,6 +9,8 @@ import (
 	"missingos/srv/dc"
 )
 
+const fileOpenFlags = fuse.FOPEN_DIRECT_IO | fuse.FOPEN_PARALLEL_DIRECT_WRITES
+
 // Open implements fuse.RawFileSystem.
 func (s *Server) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
 	at, st := s.target(&in.InHeader, in.NodeId)
@@ -47,7 +49,7 @@ func (s *Server) opened(
 ) {
 	fh, o := s.addHandle(h, by, node, key, in, flags)
 	s.record(o)
-	*out = fuse.OpenOut{Fh: fh, OpenFlags: fuse.FOPEN_DIRECT_IO | fuse.FOPEN_PARALLEL_DIRECT_WRITES}
+	*out = fuse.OpenOut{Fh: fh, OpenFlags: fileOpenFlags}
 	if o.stream && o.replay == nil && !ownsOffsets(h) {
 		out.OpenFlags |= fuse.FOPEN_NONSEEKABLE | fuse.FOPEN_STREAM
 	}
@@ -160,6 +162,7 @@ func (s *Server) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 // Release implements fuse.RawFileSystem: nobody has the file open through this handle any more.
 func (s *Server) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	s.awaitResumed(nil, in.Fh)
+	s.abandonCreation(in.Fh)
 	s.records.Remove(in.Fh)
 	o, ok := s.handle(in.Fh)
 	if !ok {
@@ -186,6 +189,9 @@ func (s *Server) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	s.mu.Lock()
 	delete(s.handles, in.Fh)
 	s.completers.remove(in.Fh, o)
+	if o.deferred {
+		s.retireIDLocked(o.node)
+	}
 	s.mu.Unlock()
 	o.released.Store(true)
 	o.h.Release()

@@ -27,6 +27,10 @@ func (s *Server) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, o
 		return s.door.Status(ctx, err)
 	}
 	s.settle(ctx, d.Key())
+	named := func(c *creation) bool { return c.in.NodeId == h.NodeId && c.name == name }
+	if err := s.awaitCreations(ctx, named); err != nil {
+		return s.door.Status(ctx, err)
+	}
 	n, err := d.Lookup(ctx, name)
 	if err != nil {
 		if dc.KindOf(err) == dc.NotFound {
@@ -99,8 +103,12 @@ func (s *Server) fill(out *fuse.Attr, key string, a Attr) {
 
 // GetAttr implements fuse.RawFileSystem.
 func (s *Server) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
+	if st := s.outcome(cancel, &in.InHeader, in.NodeId); st != fuse.OK {
+		return st
+	}
 	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
+	s.observeCheck(ctx, &in.InHeader)
 	return s.attr(ctx, &in.InHeader, out, stat)
 }
 

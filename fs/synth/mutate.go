@@ -76,6 +76,10 @@ func (s *Server) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string) fu
 		if !ok {
 			return cannot(ctx, "rmdir", d, name, "directories cannot be removed here")
 		}
+		inside := func(c *creation) bool { return c.dirName == name }
+		if err := s.awaitCreations(ctx, inside); err != nil {
+			return err
+		}
 		return r.Rmdir(ctx, name)
 	})
 }
@@ -106,36 +110,6 @@ func (s *Server) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName
 		}
 		return r.Rename(ctx, name, to, newName, in.Flags)
 	})
-}
-
-// Create implements fuse.RawFileSystem.
-func (s *Server) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
-	st := fuse.OK
-	failed := s.change(cancel, &in.InHeader, "create", name, func(ctx context.Context, d Dir, at target) error {
-		c, ok := d.(Creator)
-		if !ok {
-			return cannot(ctx, "create", d, name, "files cannot be created here")
-		}
-		file := at.child(name)
-		by, err := s.mayOpen(ctx, target{place: file}, in.Flags)
-		if err != nil {
-			return err
-		}
-		n, h, err := c.Create(ctx, name, in.Flags, in.Mode&0o7777)
-		if err != nil {
-			return err
-		}
-		if st = s.entry(ctx, n, file, &out.EntryOut); st != fuse.OK {
-			h.Release()
-			return nil
-		}
-		s.opened(h, by, out.NodeId, n.Key(), &in.InHeader, in.Flags, &out.OpenOut)
-		return nil
-	})
-	if failed != fuse.OK {
-		return failed
-	}
-	return st
 }
 
 // Mknod, Symlink, Link and Tmpfile implement fuse.RawFileSystem: none of these exist among synthetic files.

@@ -84,6 +84,9 @@ func (s *Server) target(h *fuse.InHeader, id uint64) (target, fuse.Status) {
 	if ok && t.Node != nil {
 		return t, fuse.OK
 	}
+	if st := s.outcome(nil, h, id); st != fuse.OK {
+		return target{}, st
+	}
 	ctx, done := s.door.Context(nil, h, dc.OpTimeout)
 	defer done()
 	t, err := s.findAgain(ctx, id)

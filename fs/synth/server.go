@@ -53,6 +53,9 @@ type Server struct {
 	completers completers
 	settling   []settling
 	unsettled  atomic.Int64 // len(settling), to skip mu
+
+	creations           map[uint64]*creation // that have no outcome yet, by handle; guarded by mu
+	kernelChecksCreated atomic.Bool          // see observeCheck
 }
 
 // An entry is a node that the kernel knows.
@@ -63,6 +66,10 @@ type entry struct {
 	shared  bool   // found through byKey
 	lookups uint64 // how many of them the kernel has not forgotten
 	isDir   bool
+
+	creator  uint32    // see expectCheck
+	creation *creation // if it was deferred, and has not succeeded; node is nil then
+	burst    *burst    // of a directory
 }
 
 // An open is a file handle that the kernel knows.
@@ -80,6 +87,7 @@ type open struct {
 	opener      uint32 // the thread that opened it
 	uid         uint32 // of the opener
 	writes      bool
+	deferred    bool    // it comes from a [creation]
 	replay      *replay // of a Conversation that is open for reading and writing
 	released    atomic.Bool
 	lockedAt    uint64                   // Server.lastHandle when a lock was last asked for; guarded by Server.mu
@@ -113,6 +121,7 @@ func NewServer(door *Door, root Dir) *Server {
 		nodes:         make(map[uint64]*entry),
 		byKey:         make(map[string]uint64),
 		handles:       make(map[uint64]*open),
+		creations:     make(map[uint64]*creation),
 		completers:    make(completers),
 		dirs:          make(map[uint64]*dirHandle),
 	}
@@ -127,6 +136,7 @@ func (s *Server) String() string { return "dc" }
 // server must serve no more.
 func (s *Server) Close() {
 	s.stopResuming()
+	s.abandonCreations()
 	s.records.Clear()
 	s.mu.Lock()
 	left, dirs := s.handles, s.dirs

@@ -116,6 +116,7 @@ func (s *Server) Suspend(ctx context.Context) (saved Saved) {
 	case <-ctx.Done():
 	}
 	s.stopResuming()
+	s.abandonCreations()
 	s.mu.Lock()
 	handles, dirs := s.handles, s.dirs
 	s.handles, s.dirs = map[uint64]*open{}, map[uint64]*dirHandle{}
