@@ -174,7 +174,9 @@ func TestADaemonEndsForAStuckRequestAndNotForHavingBeenStopped(t *testing.T) {
 	cmd := daemon(t, at)
 	defer func() { _ = unix.Unmount(at, unix.MNT_DETACH) }()
 	pid := strconv.Itoa(cmd.Process.Pid)
-	expect(t, at, `echo > t/stop & until grep -q stopped /proc/`+pid+`/status; do sleep .01; done; sleep 1.2; kill -CONT `+pid+`; wait $! && ls`, "t")
+	// The shell stays outside the mount, since a look at its directory would wait for the stopped daemon.
+	expect(t, "/", `echo > `+at+`/t/stop & until grep -q stopped /proc/`+pid+`/status; do sleep .01; done
+		sleep 1.2; kill -CONT `+pid+`; wait $! && ls `+at, "t")
 	if out, err := shell(t, at, `cat t/stuck`); err == nil {
 		t.Errorf("cat has succeeded: %s", out)
 	}
