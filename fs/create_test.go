@@ -90,12 +90,12 @@ func (c *creators) beginBurst() {
 	}
 }
 
-// open creates a file with O_EXCL and writes to it, on a thread of its own.
+// open creates a file and writes to it, on a thread of its own.
 func (c *creators) open(name string) <-chan error {
 	result, path := make(chan error, 1), c.path+name
 	go func() {
 		runtime.LockOSThread() // it ends with the goroutine
-		fd, err := unix.Open(path, unix.O_CREAT|unix.O_EXCL|unix.O_WRONLY|unix.O_CLOEXEC, 0o644)
+		fd, err := unix.Open(path, unix.O_CREAT|unix.O_WRONLY|unix.O_CLOEXEC, 0o644)
 		if err == nil {
 			_, err = unix.Write(fd, []byte("v"))
 			err = errors.Join(err, unix.Close(fd))
@@ -160,6 +160,14 @@ func TestEachOfManyCreatorsGetsItsOwnOutcome(t *testing.T) {
 	c.must(<-c.open("next"))
 }
 
+func TestAnExclusiveCreationIsNotDeferred(t *testing.T) {
+	c := newCreators(t)
+	c.dir.atCreate.Store("file", func() { t.Error("it was deferred") })
+	fd, err := unix.Open(c.path+"file", unix.O_CREAT|unix.O_EXCL|unix.O_WRONLY|unix.O_CLOEXEC, 0o644)
+	c.must(err)
+	c.must(unix.Close(fd))
+}
+
 func TestATaskDefersCreationsToo(t *testing.T) {
 	c, dir := newCreators(t), t.TempDir()
 	device, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
@@ -216,7 +224,7 @@ func TestADeferredCreationCanBeInterrupted(t *testing.T) {
 
 func TestARestartBeforeADeferredCommitRepeatsTheOpen(t *testing.T) {
 	for _, crash := range []bool{false, true} {
-		for _, want := range []error{nil, unix.EEXIST} {
+		for _, want := range []error{nil, unix.EDQUOT} {
 			t.Run(fmt.Sprint(crash, want), func(t *testing.T) {
 				c, entered := newCreators(t), make(chan struct{})
 				c.dir.atCreate.Store("file", func() {
@@ -229,14 +237,16 @@ func TestARestartBeforeADeferredCommitRepeatsTheOpen(t *testing.T) {
 					if _, err := c.dir.Lookup(t.Context(), "file"); err == nil {
 						t.Error("the restart has not come between the two requests")
 					}
-					if want != nil { // another node wins
-						_, _, _ = c.dir.Create(t.Context(), "file", 0, 0o644)
+					if want != nil {
+						c.dir.atCommit.Store("file", func(context.Context) error { return dc.OverQuota })
 					}
 				})
 				if got := <-result; got != want {
 					t.Errorf("got %v, want %v", got, want)
 				}
-				c.want("ls "+c.path+"file", c.path+"file")
+				if _, err := os.Stat(c.path + "file"); (err == nil) != (want == nil) {
+					t.Errorf("stat: %v", err)
+				}
 			})
 		}
 	}

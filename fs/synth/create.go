@@ -107,7 +107,7 @@ func (s *Server) noteCreation(h *fuse.InHeader, st fuse.Status) {
 func (s *Server) deferCreation(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) bool {
 	at := s.inBurst(in.NodeId)
 	d, ok := at.Node.(DeferringCreator)
-	if !ok || !s.kernelChecksCreated.Load() {
+	if !ok || !s.kernelChecksCreated.Load() || in.Flags&unix.O_EXCL != 0 {
 		return false
 	}
 	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
