@@ -142,6 +142,7 @@ func TestTheNodeImportsNoTree(t *testing.T) {
 		"srv/meta", "storage/machine/meta", // to found a cluster and to read its map
 		"srv/recovery/recoverypb", "srv/auth/authclient", "srv/auth/cache", "srv/guard",
 		"srv/internal/longlock", "srv/node/internal/staging", "srv/node/internal/survivor",
+		"srv/internal/blockcache", // a full node takes its space back before any tree is open
 	}
 	for _, p := range packages(t) {
 		for _, imp := range p.Imports {
