@@ -43,8 +43,9 @@ type Cache struct {
 	dir     string
 	cfg     Config
 	buckets [bucketCount]bucket
-	// sharesDisk is false if dir is a link to another filesystem than the node's, or a mount point.
-	sharesDisk func() bool
+	// foundHere is false if dir was at first a link to another filesystem than the node's, or a mount point.
+	foundHere func() bool
+	madeHere  atomic.Bool // dir was missing, and has been made on the node's disk
 
 	puts    chan put
 	wake    chan struct{}
@@ -77,12 +78,14 @@ func New(nodeDir string) *Cache {
 	for i := range c.buckets {
 		c.buckets[i] = bucket{cache: c, dir: filepath.Join(c.dir, fmt.Sprintf("%02x", i))}
 	}
-	c.sharesDisk = sync.OnceValue(func() bool {
+	c.foundHere = sync.OnceValue(func() bool {
 		var node, own unix.Stat_t
 		return unix.Stat(nodeDir, &node) != nil || unix.Stat(c.dir, &own) != nil || node.Dev == own.Dev
 	})
 	return c
 }
+
+func (c *Cache) sharesDisk() bool { return c.madeHere.Load() || c.foundHere() }
 
 // Start returns at once. Files of earlier runs can be read from now on, and new ones are written once those are
 // counted.

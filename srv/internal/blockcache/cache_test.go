@@ -242,3 +242,21 @@ func FuzzFile(f *testing.F) {
 		}
 	})
 }
+
+func TestACacheWhoseLinkIsDeletedCountsAsOnTheNodesDisk(t *testing.T) {
+	dir := smallDisk(t, "size=64m")
+	must(t, os.Symlink(smallDisk(t, "size=64m"), dir+"/cache"))
+	synctest.Test(t, func(t *testing.T) {
+		c := start(t, dir, Config{})
+		c.add(1, 0, unit)
+		must(t, os.Remove(dir+"/cache"))
+		c.add(2, 0, unit)
+		if _, files := c.Reclaimable(); files != 1 {
+			t.Errorf("%d files count as free, want 1", files)
+		}
+		c.Release(func() bool { return false })
+		if c.has(t, 2, 0, unit) {
+			t.Error("the block was not released")
+		}
+	})
+}

@@ -44,6 +44,7 @@ func (w *writer) run(ctx context.Context) {
 	w.makeRoom(ctx, 0)
 	for ctx.Err() == nil {
 		select {
+		case <-ctx.Done():
 		case <-w.wake:
 			w.noticeDeletions(ctx)
 			w.makeRoom(ctx, 0)
@@ -96,6 +97,8 @@ func (w *writer) store(ctx context.Context, p put) bool {
 	name := p.id.String()
 	err := w.bucketOf(name).write(name, p)
 	if errors.Is(err, os.ErrNotExist) && os.Mkdir(w.dir, 0o700) == nil {
+		w.madeHere.Store(true)
+		w.count(ctx)
 		err = w.bucketOf(name).write(name, p)
 	}
 	return w.succeeded(err)
