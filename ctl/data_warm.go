@@ -82,11 +82,17 @@ func runDataWarm(ctx context.Context, env *Env, _ any, args []string) error {
 	if err != nil {
 		return err
 	}
-	w.FetchedBytes = max(0, w.Cache.MissBytes-before.MissBytes)
-	needed := min(w.Bytes, w.FetchedBytes+w.Cache.HitBytes-before.HitBytes) // the rest is stored on this node
-	w.Complete = w.Cache.DroppedBytes <= before.DroppedBytes && min(needed, w.FetchedBytes) <= w.Cache.Bytes &&
-		needed <= w.Cache.LimitBytes
+	w.judge(before)
 	return w.print(env)
+}
+
+// judge compares the cache with its state before the files were read.
+func (r *warmResult) judge(before file.CacheStatus) {
+	r.FetchedBytes = max(0, r.Cache.MissBytes-before.MissBytes)
+	needed := min(r.Bytes, r.FetchedBytes+r.Cache.HitBytes-before.HitBytes) // the rest is stored on this node
+	// Hard links and clones are read twice and kept once, so the cache may hold less if it has evicted nothing.
+	evicted := r.Cache.Bytes-before.Bytes < r.FetchedBytes
+	r.Complete = r.Cache.DroppedBytes <= before.DroppedBytes && (!evicted || needed <= r.Cache.Bytes)
 }
 
 // find resolves the path, and reads the status of the cache behind its mount.
