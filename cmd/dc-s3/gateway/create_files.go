@@ -20,9 +20,9 @@ type createFile struct {
 
 // A createKey is a directory of one mount, with all the ids of a user.
 type createKey struct {
-	device, inode uint64
-	uid, gid      int
-	groups        string
+	mount, device, inode uint64
+	uid, gid             int
+	groups               string
 }
 
 // createFiles keeps those files open for the next requests, since opening and closing one takes ten FUSE requests.
@@ -36,10 +36,11 @@ type createFiles struct {
 // open must be called with the ids of u, and with a directory that u has reached in this request.
 func (c *createFiles) open(dir file, u s3state.User) (f createFile, err error) {
 	var st unix.Statx_t
-	if err := unix.Statx(dir.fd(), "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_INO, &st); err != nil {
+	err = unix.Statx(dir.fd(), "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_INO|unix.STATX_MNT_ID, &st)
+	if err != nil {
 		return f, err
 	}
-	key := createKey{unix.Mkdev(st.Dev_major, st.Dev_minor), st.Ino, u.UID, u.GID, fmt.Sprint(u.Groups)}
+	key := createKey{st.Mnt_id, unix.Mkdev(st.Dev_major, st.Dev_minor), st.Ino, u.UID, u.GID, fmt.Sprint(u.Groups)}
 	if f, ok := c.take(key); ok {
 		return f, nil
 	}
