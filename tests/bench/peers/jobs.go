@@ -46,7 +46,9 @@ func jobs(ctx context.Context, b *bench) error {
 		fmt.Println("jobs: left out, for want of root")
 		return nil
 	}
-	runners := slices.DeleteFunc(slices.Clone(runners), func(r runner) bool { return !b.selected(r.what) })
+	runners := slices.DeleteFunc(slices.Clone(runners), func(r runner) bool {
+		return !b.selected(r.what) && !strings.HasPrefix(r.what, "xargs") // the ratios are to those
+	})
 	times := map[string][]time.Duration{}
 	for round := range 2*b.rounds + 1 {
 		for _, r := range runners {
