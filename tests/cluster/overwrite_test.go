@@ -2,6 +2,8 @@ package cluster
 
 import (
 	"bytes"
+	"context"
+	"fmt"
 	"io/fs"
 	"math/rand/v2"
 	"os"
@@ -41,6 +43,15 @@ func TestOverwritesForALongTimeLeaveFewExtents(t *testing.T) {
 	defer f.Close()
 	info, err := f.Stat()
 	must(err)
+	countExtents := func() (extents int) {
+		ctx, ino := dc.WithPrincipal(t.Context(), dc.System(3)), file.Ino(info.Sys().(*syscall.Stat_t).Ino)
+		for from := int64(0); from < size; {
+			page, err := files.Content(ctx, ino, from)
+			must(err)
+			extents, from = extents+len(page.Extents), page.To
+		}
+		return extents
+	}
 	pace, source := time.NewTicker(commitEvery), rand.NewChaCha8([32]byte{1})
 	defer pace.Stop()
 	for n := 1; n <= reports; n++ {
@@ -57,20 +68,21 @@ func TestOverwritesForALongTimeLeaveFewExtents(t *testing.T) {
 			must(f.Sync())
 			took = append(took, time.Since(from).Round(10*time.Microsecond))
 		}
-		spent, extents := processorTime()-before, 0
-		for from := int64(0); from < size; {
-			page, err := files.Content(dc.WithPrincipal(t.Context(), dc.System(3)), file.Ino(info.Sys().(*syscall.Stat_t).Ino), from)
-			must(err)
-			extents, from = extents+len(page.Extents), page.To
-		}
+		spent, extents := processorTime()-before, countExtents()
 		slices.Sort(took)
 		blocks := bytesBelow(filepath.Join(c.nodes[2].dir, "blocks"))
 		t.Logf("%v: %d commits, fsync p50 %v p99 %v, processor %v a commit; %d extents; node 3 has %d MiB of blocks, %d MiB besides", lasts/reports*time.Duration(n),
 			len(took), took[len(took)/2], took[len(took)*99/100], (spent / time.Duration(len(took))).Round(10*time.Microsecond), extents, blocks/dc.MiB, (bytesBelow(c.nodes[2].dir)-blocks)/dc.MiB)
-		if extents > size/pageBytes/2 {
+		if extents > size/pageBytes*3/4 { // the manual's bound for a busy file
 			t.Errorf("%d extents for %d pages", extents, size/pageBytes)
 		}
 	}
+	eventually(t, "the idle file to be compacted", func(context.Context) error {
+		if extents := countExtents(); extents > size/pageBytes/4 {
+			return fmt.Errorf("%d extents for %d pages", extents, size/pageBytes)
+		}
+		return nil
+	})
 	if got, err := os.ReadFile(root(2) + "/db"); err != nil || !bytes.Equal(got, want) {
 		t.Errorf("another node reads %d bytes that are not what was written, %v", len(got), err)
 	}
