@@ -131,7 +131,7 @@ func (n *nodeStep) enterDir() ([]string, error) {
 	if path := (&Env{Environ: env}).getenv("PATH"); path != "" {
 		commands, _, _ := strings.Cut(search, ":") // without a sandbox, each task has Slurm's commands elsewhere
 		if search = path; !slices.Contains(filepath.SplitList(path), commands) {
-			search += ":" + commands
+			search = commands + ":" + search // the node may have the real Slurm too
 		}
 		env = append(env, "PATH="+search)
 	}
