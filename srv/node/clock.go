@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -15,6 +16,7 @@ import (
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/longlock"
 )
 
 const (
@@ -35,7 +37,10 @@ type clock struct {
 	ask    func(context.Context, dc.NodeID) (time.Time, error)
 	log    *slog.Logger
 	kick   chan struct{} // the machine's clock is off
-	first  sync.Once
+
+	// A sync.Once would stop virtual time while a second proposal waits for the first round.
+	asking longlock.Mutex
+	asked  atomic.Bool
 
 	mu     sync.Mutex
 	boots  map[dc.NodeID]time.Time // by each voter's clock, when it last answered: the time at which steady was 0
@@ -108,11 +113,15 @@ func (c *clock) offset() time.Duration {
 
 // ready comes before each proposal. The first may have to ask: a node that has started with a wrong clock, while the others were down, leads as soon as one is back.
 func (c *clock) ready(ctx context.Context) {
-	c.first.Do(func() {
-		if !c.isAgreed() {
-			c.round(context.WithoutCancel(ctx))
-		}
-	})
+	if c.asked.Load() {
+		return
+	}
+	c.asking.Lock()
+	defer c.asking.Unlock()
+	if !c.asked.Load() && !c.isAgreed() {
+		c.round(context.WithoutCancel(ctx))
+	}
+	c.asked.Store(true)
 }
 
 func (c *clock) isAgreed() bool {
