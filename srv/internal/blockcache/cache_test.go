@@ -16,6 +16,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/tests/need"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -39,7 +40,7 @@ func must(t *testing.T, err error) {
 func smallDisk(t *testing.T, options string) string {
 	dir := t.TempDir()
 	if err := unix.Mount("small", dir, "tmpfs", 0, options); err != nil {
-		t.Skipf("cannot mount a tmpfs: %v", err)
+		need.Missing(t, "the right to mount a tmpfs ("+err.Error()+")")
 	}
 	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
 	return dir
