@@ -4,10 +4,14 @@ package main
 import (
 	"fmt"
 	"os"
+
+	"missingos/cmd/dc-ssh/internal/files"
 )
 
 // modes are the programs that the first argument chooses from.
-var modes = map[string]func() error{}
+var modes = map[string]func() error{
+	"sftp": files.Main,
+}
 
 func main() {
 	if len(os.Args) != 2 || modes[os.Args[1]] == nil {

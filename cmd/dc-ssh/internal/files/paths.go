@@ -1,0 +1,78 @@
+package files
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// servePath answers the requests about paths that the library gets wrong, and returns nil for the others. The library
+// ignores the mode of a new directory, lets rmdir remove a file and rename replace one, and resolves no links.
+func servePath(r request) packet {
+	switch {
+	case r.kind == typeMkdir:
+		return r.status(unix.Mkdir(r.path, r.mode(0o777)))
+	case r.kind == typeRmdir:
+		return r.status(unix.Rmdir(r.path))
+	case r.kind == typeRemove:
+		return r.status(unix.Unlink(r.path))
+	case r.kind == typeRename:
+		return r.status(renameNoReplace(r.path, r.newPath))
+	case r.kind == typeRealpath:
+		return r.name(realPath(r.path))
+	case r.extension == extensionExpand:
+		return r.name(expandPath(r.path))
+	}
+	return nil
+}
+
+func renameNoReplace(from, to string) error {
+	err := unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, unix.RENAME_NOREPLACE)
+	// The kernel has found the name free before a filesystem can refuse the flag.
+	if errors.Is(err, unix.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
+		return unix.Rename(from, to)
+	}
+	return err
+}
+
+func (r request) name(path string, err error) packet {
+	if err != nil {
+		return r.status(err)
+	}
+	const count, noAttrs = 1, 0
+	return newPacket(typeName, r.id).uint32(count).string(path).string(path).uint32(noAttrs)
+}
+
+// realPath allows the last name to be missing, because `scp -r` asks for a directory that it is about to create.
+func realPath(path string) (string, error) {
+	if !filepath.IsAbs(path) {
+		home, err := unix.Getwd()
+		if err != nil {
+			return "", err
+		}
+		path = home + "/" + path // Join would drop "link/.."
+	}
+	resolved, err := filepath.EvalSymlinks(path)
+	if !errors.Is(err, unix.ENOENT) {
+		return resolved, err
+	}
+	dir, name := filepath.Split(strings.TrimRight(path, "/"))
+	dir, err = filepath.EvalSymlinks(dir)
+	return filepath.Join(dir, name), err
+}
+
+// expandPath is realPath for a path that may begin with ~ or ~USER.
+func expandPath(path string) (string, error) {
+	first, rest, _ := strings.Cut(path, "/")
+	switch user, tilde := strings.CutPrefix(first, "~"); {
+	case !tilde:
+		return realPath(path)
+	case user == "" || user == os.Getenv("USER"):
+		return realPath("./" + rest)
+	}
+	return "", fmt.Errorf("%s is not your home directory; give its full path", first)
+}
