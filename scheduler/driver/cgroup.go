@@ -220,6 +220,9 @@ func (g group) create(s *jobspec.Spec) (note string, err error) {
 	if bytes < 0 {
 		bytes = math.MaxInt64 // the kernel takes it for no limit
 	}
+	if isLogin(s) {
+		milli = max(milli, minLoginMilliCPU)
+	}
 	if s.Preemptible {
 		milli = 0
 	}

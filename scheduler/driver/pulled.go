@@ -2,6 +2,7 @@ package driver
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os/exec"
 	"path/filepath"
@@ -27,18 +28,18 @@ func (p *Process) providePuller() error {
 	if command := p.Task().Spec.Command; !p.Sandbox || len(command) == 0 || command[0] != jobspec.PullProgram {
 		return nil
 	}
-	program, err := p.driver.findDcctl()
+	program, err := p.driver.findProgram("dcctl")
 	p.Programs = map[string]string{jobspec.PullProgram: program}
 	return err
 }
 
-func (d *Driver) findDcctl() (string, error) {
-	const name = "dcctl"
+// findProgram looks for one of our programs beside the shim, and then in PATH.
+func (d *Driver) findProgram(name string) (string, error) {
 	beside, _ := filepath.EvalSymlinks(d.cfg.Shim[0])
 	program, err := exec.LookPath(filepath.Join(filepath.Dir(beside), name))
 	if err != nil {
 		if program, err = exec.LookPath(name); err != nil {
-			return "", errors.New("this node has no dcctl; install it beside dcd")
+			return "", fmt.Errorf("this node has no %s; install it beside dcd", name)
 		}
 	}
 	return program, nil

@@ -27,7 +27,7 @@ func (p *Process) provideSlurm() error {
 		return nil
 	}
 	b, w := &s.Sbatch, s.Sbatch.Signal
-	program, err := p.driver.findDcctl()
+	program, err := p.driver.findProgram("dcctl")
 	if err != nil && (b.Nodes > 1 || w.Number != 0 && !w.Shell) { // any other script can do without
 		return err
 	}

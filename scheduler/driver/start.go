@@ -140,7 +140,7 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 	if s.KeepDisconnected {
 		p.KeepFor = dc.JobKeepAlone
 	}
-	if err := cmp.Or(p.providePuller(), p.provideSlurm(), p.contain(ctx)); err != nil {
+	if err := cmp.Or(p.providePuller(), p.provideSlurm(), p.provideLogin(), p.contain(ctx)); err != nil {
 		return err
 	}
 	if p.Sandbox {
@@ -215,6 +215,9 @@ func (p *Process) describe(img *image.Image) {
 	maps.Copy(env, t.Env)
 	if t.Spec.FromSbatch() {
 		p.addSlurmEnv(env, dir, root)
+	}
+	if p.Sandbox && isLogin(t.Spec) {
+		addLoginEnv(env)
 	}
 	for _, name := range slices.Sorted(maps.Keys(env)) {
 		p.Env = append(p.Env, name+"="+env[name])

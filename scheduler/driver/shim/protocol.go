@@ -75,6 +75,7 @@ type Brief struct {
 	OwnProgram     bool   `json:",omitempty"` // the sandbox has ProgramPath
 
 	Programs map[string]string `json:",omitempty"` // programs of the host, by their paths in the sandbox
+	Etc      map[string][]byte `json:",omitempty"` // replaces files directly in the host's /etc, by their paths
 
 	Slurm  Slurm   `json:",omitzero"`
 	Docker *Docker `json:",omitempty"`

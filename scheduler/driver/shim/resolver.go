@@ -2,6 +2,7 @@ package shim
 
 import (
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -18,8 +19,9 @@ const (
 )
 
 // ownsEtc tells whether the directory /etc is the sandbox's own. When the host replaces or removes a file, the kernel
-// takes the mounts on it away (mount_namespaces(7)), and a private network is of no use without its resolver.
-func (b *Brief) ownsEtc() bool { return b.PrivateNetwork && b.Resolver != nil }
+// takes the mounts on it away (mount_namespaces(7)), and a private network is of no use without its resolver, nor
+// a login without its account.
+func (b *Brief) ownsEtc() bool { return b.PrivateNetwork && b.Resolver != nil || len(b.Etc) > 0 }
 
 // resolver gives the sandbox s.Resolver as its resolv.conf or, if that is nil, the host's. The host's is often a link
 // into /run, which the sandbox does not share.
@@ -28,8 +30,12 @@ func (b *builder) resolver(s *shim) {
 	real, err := filepath.EvalSymlinks(ResolverPath)
 	switch {
 	case s.ownsEtc():
-		b.etc(s.Hosts)
-		b.do("write", ResolverPath, func() error { return os.WriteFile(root+ResolverPath, text, 0o644) })
+		if text == nil {
+			text, _ = os.ReadFile(ResolverPath)
+		}
+		files := map[string][]byte{ResolverPath: text, hostsPath: s.Hosts}
+		maps.Copy(files, s.Etc)
+		b.etc(files)
 	case strings.HasPrefix(real, "/run/"):
 		if text == nil {
 			text, _ = os.ReadFile(real)
@@ -48,19 +54,20 @@ func (b *builder) resolver(s *shim) {
 	}
 }
 
-// etc makes a directory with all entries of the host's /etc but resolv.conf. If hosts is not nil, it replaces the
-// host's file.
-func (b *builder) etc(hosts []byte) {
+// etc makes a directory with those of the files that are not nil, and all other entries of the host's /etc.
+func (b *builder) etc(files map[string][]byte) {
 	var entries []fs.DirEntry
 	b.mkdir(0o755, root+etcPath)
 	b.do("list", etcPath, func() (err error) { entries, err = os.ReadDir(etcPath); return err })
 	for _, e := range entries {
-		if path := etcPath + "/" + e.Name(); path != ResolverPath && (path != hostsPath || hosts == nil) {
+		if path := etcPath + "/" + e.Name(); files[path] == nil {
 			b.do("mount", path, func() error { return mirror(path, e.Type()) })
 		}
 	}
-	if hosts != nil {
-		b.do("write", hostsPath, func() error { return os.WriteFile(root+hostsPath, hosts, 0o644) })
+	for path, text := range files {
+		if text != nil {
+			b.do("write", path, func() error { return os.WriteFile(root+path, text, 0o644) })
+		}
 	}
 }
 
