@@ -6,11 +6,13 @@ import (
 	"os"
 
 	"missingos/cmd/dc-ssh/internal/files"
+	"missingos/cmd/dc-ssh/internal/shell"
 )
 
 // modes are the programs that the first argument chooses from.
 var modes = map[string]func() error{
 	"sftp": files.Main,
+	"task": shell.Main,
 }
 
 func main() {

@@ -77,8 +77,8 @@ var libraries = []struct {
 	{"github.com/prometheus", []string{"srv", "tests"}, "metrics are gathered by the node and its trees"},
 	{
 		"os/exec",
-		[]string{"scheduler/driver", "scheduler/agent", "ctl", "fs", "tests"},
-		"processes are run by task drivers and the local cluster (fs: fusermount3 and dc-shim only)",
+		[]string{"scheduler/driver", "scheduler/agent", "cmd/dc-ssh/internal/shell", "ctl", "fs", "tests"},
+		"processes are run by task drivers, SSH sessions and the local cluster (fs: fusermount3 and dc-shim only)",
 	},
 }
 
@@ -179,7 +179,8 @@ func TestNothingImportsCommandsOrTests(t *testing.T) {
 			continue
 		}
 		for _, imp := range p.Imports {
-			if strings.HasPrefix(imp, module) && inAny(imp, "cmd", "tests") {
+			own := in(imp, "cmd") && strings.Contains(imp, "/internal/") // the compiler keeps other commands out
+			if strings.HasPrefix(imp, module) && inAny(imp, "cmd", "tests") && !own {
 				t.Errorf("%s imports %s: nothing imports cmd or tests", p.ImportPath, imp)
 			}
 		}

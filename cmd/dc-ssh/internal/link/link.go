@@ -6,9 +6,11 @@ import (
 	"io"
 	"net"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/sshwire"
 )
 
@@ -32,26 +34,64 @@ type Stream interface {
 	CloseWrite() error
 }
 
+// Input reads all that a channel has received. When the connection breaks, the channel's own Read may return data with
+// the error of sending a window update, at which [io.Copy] would drop the rest.
+func Input(channel io.Reader) io.Reader { return input{channel: channel} }
+
+type input struct {
+	channel  io.Reader
+	progress chan struct{} // if not nil, it holds a token after a read
+}
+
+func (in input) Read(p []byte) (int, error) {
+	n, err := in.channel.Read(p)
+	if n == 0 {
+		return 0, err
+	}
+	chans.Wake(in.progress)
+	return n, nil
+}
+
 // Relay copies in both directions between a channel and the server that it leads to, and closes both. closed says when
-// the peer has closed the channel, which a read cannot tell from the end of its input.
+// the peer has closed the channel, which a read cannot tell from the end of its input. The server then still gets what
+// has been received, unless it stops reading for [sshwire.LinkTimeout].
 func Relay(channel, server Stream, closed <-chan struct{}) {
-	var upstream sync.WaitGroup
-	defer upstream.Wait()
-	answered := make(chan struct{})
-	upstream.Go(func() {
-		if _, err := io.Copy(server, channel); err == nil {
+	var copies sync.WaitGroup
+	defer copies.Wait()
+	defer server.Close()
+	defer channel.Close()
+
+	progress, answered := make(chan struct{}, 1), make(chan struct{})
+	sent := make(chan struct{})
+	copies.Go(func() {
+		defer close(sent)
+		if _, err := io.Copy(server, input{channel, progress}); err == nil {
 			_ = server.CloseWrite()
 		}
+	})
+	copies.Go(func() {
+		defer close(answered)
+		if _, err := io.Copy(channel, Input(server)); err == nil {
+			_ = channel.CloseWrite()
+			return
+		}
+		_ = channel.Close()
+		_, _ = io.Copy(io.Discard, server) // a server that cannot write may not read either
+	})
+
+	for _, ended := range []chan struct{}{answered, sent} {
 		select {
-		case <-answered:
+		case <-ended:
 		case <-closed:
 		}
-		_, _ = channel.Close(), server.Close()
-	})
-	if _, err := io.Copy(channel, server); err != nil {
-		_ = channel.Close()
-	} else {
-		_ = channel.CloseWrite()
 	}
-	close(answered)
+	for {
+		select {
+		case <-progress:
+		case <-sent:
+			return
+		case <-time.After(sshwire.LinkTimeout):
+			return
+		}
+	}
 }
