@@ -29,7 +29,8 @@ type DocumentSpec struct {
 
 // Document is a file of mode 0666 whose new content takes effect all at once, at the last close or at fsync. An empty
 // or half policy is thus never in force between a truncation and the last write. Shells ignore errors of close, so each
-// write validates what has been written, and after a refused write the descriptor commits nothing.
+// write validates what has been written, and after a refused write the descriptor commits nothing. Nor does it after
+// one of its writers has been killed.
 func Document(key string, s DocumentSpec) synth.File { return &document{key, s} }
 
 type document struct {
@@ -63,6 +64,7 @@ func (d *document) open(ctx context.Context, flags uint32) *documentHandle {
 	return &documentHandle{
 		d: d, opener: opener, visible: visible, closes: synth.NewCloseTracker(ctx, d.key),
 		atEnd: flags&unix.O_APPEND != 0, appends: flags&unix.O_APPEND != 0 && !truncates, dirty: truncates,
+		writers: synth.NewWriters(ctx),
 	}
 }
 
@@ -88,6 +90,7 @@ type documentHandle struct {
 	// visible says that the daemon can see the opener's descriptors. Otherwise every close would look like the last,
 	// also the one by which a shell moves the descriptor of a redirection before it writes.
 	visible bool
+	writers *synth.Writers
 
 	mu      sync.Mutex
 	closes  synth.CloseTracker
@@ -120,6 +123,7 @@ func (h *documentHandle) Write(ctx context.Context, data []byte, off int64) (int
 		h.settleLocked()
 		return 0, h.refused
 	}
+	h.writers.Wrote(ctx)
 	h.closes.Wrote(ctx, off+int64(len(data)))
 	return len(data), nil
 }
@@ -155,6 +159,12 @@ func (h *documentHandle) Flush(ctx context.Context) error {
 	defer h.mu.Unlock()
 	if !h.dirty || h.refused != nil {
 		return nil
+	}
+	if h.writers.Closed(ctx) {
+		h.refused = dc.Errorf(dc.Invalid, "write", h.d.key,
+			"a writer was killed before it closed the file, so the content may be incomplete; write it again")
+		h.settleLocked()
+		return h.refused
 	}
 	if h.visible && h.closes.IsLast(ctx) {
 		return h.commitLocked(ctx)
@@ -218,6 +228,7 @@ func (h *documentHandle) Release() {
 // A savedDocument has the fields of a documentHandle.
 type savedDocument struct {
 	Closes                                  synth.SavedCloseTracker
+	Writers                                 synth.SavedWriters
 	Seen, Text                              []byte
 	AtEnd, Visible, Appends, Dirty, Settles bool              `json:",omitempty"`
 	Refused                                 *synth.SavedError `json:",omitempty"`
@@ -227,7 +238,7 @@ type savedDocument struct {
 func (h *documentHandle) Suspend(context.Context) (json.RawMessage, error) {
 	return handover.Marshal(savedDocument{
 		Closes: h.closes.Save(), Seen: h.seen, Text: h.text, AtEnd: h.atEnd, Visible: h.visible, Appends: h.appends,
-		Dirty: h.dirty, Settles: h.settled != nil, Refused: synth.SaveError(h.refused),
+		Dirty: h.dirty, Settles: h.settled != nil, Refused: synth.SaveError(h.refused), Writers: h.writers.Save(),
 	})
 }
 
@@ -235,7 +246,7 @@ func (d *document) resume(ctx context.Context, saved savedDocument) *documentHan
 	h := &documentHandle{
 		d: d, opener: caller(ctx), atEnd: saved.AtEnd, visible: saved.Visible, closes: saved.Closes.Restore(),
 		seen: saved.Seen, text: saved.Text, appends: saved.Appends, dirty: saved.Dirty,
-		refused: saved.Refused.Restore(),
+		refused: saved.Refused.Restore(), writers: saved.Writers.Restore(),
 	}
 	if saved.Settles {
 		h.settled = make(chan struct{})
