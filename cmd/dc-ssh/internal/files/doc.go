@@ -8,5 +8,5 @@
 // given open files (file.go), because it runs writes out of order, ignores O_APPEND, has no fsync, holds back all
 // replies behind a blocked read, and closes the files of a client that is gone, which would commit half an upload.
 //
-// No lock is taken while another is held.
+// Lock order: queue.mu, then server.mu.
 package files

@@ -8,6 +8,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/pkg/sftp"
 	"golang.org/x/sys/unix"
@@ -15,17 +16,18 @@ import (
 
 // A file is an open file. It is not an os.File, which would poll the mount and refuse offsets with O_APPEND.
 type file struct {
-	fd        int
-	path      string
-	flags     sftp.FileOpenFlags
-	seekable  bool
-	synthetic bool // it is in /dc, and not a plain file of /dc/data
-	mayBlock  bool // its reads may wait for ever
-	mounted   bool // the client is sshfs
+	fd          int
+	mount, path string
+	flags       sftp.FileOpenFlags
+	seekable    bool
+	synthetic   bool // it is in /dc, and not a plain file of /dc/data
+	mayBlock    bool // its reads may wait for ever
+	sshfs       bool // is the client
 
 	// refused is the error of a write to a synthetic file, and fails all later changes. Clients send further writes
 	// before they see it, and scp then truncates: that would submit the end of a spec, or empty a row.
-	refused error
+	refused   error
+	explained bool // an error has been printed
 
 	position position
 	queue    queue
@@ -41,7 +43,7 @@ func openFile(r request, mount string) (*file, error) {
 		return nil, err
 	}
 	// Clients do not name themselves, but only sshfs sends a mode for a file that it does not create.
-	f := &file{fd: fd, path: r.path, flags: r.flags, mounted: r.has.Permissions && !r.flags.Creat}
+	f := &file{fd: fd, mount: mount, path: r.path, flags: r.flags, sshfs: r.has.Permissions && !r.flags.Creat}
 	_, err = unix.Seek(fd, 0, io.SeekCurrent)
 	f.seekable = err == nil
 	resolved, err := os.Readlink(f.procPath())
@@ -82,25 +84,29 @@ func (f *file) procPath() string { return "/proc/self/fd/" + strconv.Itoa(f.fd) 
 
 // run carries out a request. The reply to a read is in buf.
 func (f *file) run(r request, buf *buffer) packet {
-	switch r.kind {
-	case typeRead:
+	var err error
+	began := time.Now()
+	switch {
+	case r.kind == typeRead:
 		return f.read(r, buf)
-	case typeFstat:
+	case r.kind == typeFstat:
 		return f.stat(r)
-	case typeClose:
-		return r.status(f.close())
+	case r.kind == typeClose:
+		err = f.close()
+	case f.refused != nil:
+		err = f.refused
+	case r.kind == typeWrite:
+		err = f.write(r.data, r.offset)
+	case r.kind == typeFsetstat:
+		err = f.setAttrs(r)
+	case r.extension == extensionFsync:
+		err = unix.Fsync(f.fd)
 	}
-	if f.refused != nil {
-		return r.status(f.refused)
+	if err != nil && !f.explained {
+		f.explained = true
+		explain(f.mount, f.path, err, began)
 	}
-	switch r.kind {
-	case typeWrite:
-		return r.status(f.write(r.data, r.offset))
-	case typeFsetstat:
-		return r.status(f.setAttrs(r))
-	default: // the only extension with a handle
-		return r.status(unix.Fsync(f.fd))
-	}
+	return r.status(err)
 }
 
 func (f *file) read(r request, buf *buffer) packet {
@@ -185,12 +191,13 @@ func (f *file) setAttrs(r request) (err error) {
 	return err
 }
 
-// close syncs a synthetic file first. In a task, a file of /dc/auth would otherwise be committed after close(2) has
-// returned, and a refusal would reach nobody.
 func (f *file) close() error {
-	err := f.refused
-	if err == nil && f.synthetic && f.flags.Write {
-		err = unix.Fsync(f.fd)
+	if !f.synthetic || !f.flags.Write || f.refused != nil {
+		return cmp.Or(f.refused, unix.Close(f.fd))
 	}
-	return cmp.Or(err, unix.Close(f.fd))
+	// The mount commits some files after close(2) has returned. For those of /dc/auth, fsync commits at once and
+	// reports a refusal. For a job spec, a lookup waits for the commit, so that the session does not end before it.
+	err := cmp.Or(unix.Fsync(f.fd), unix.Close(f.fd))
+	_, _ = os.Stat(f.path)
+	return err
 }

@@ -8,6 +8,7 @@ import (
 	"os"
 	"strconv"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -102,8 +103,12 @@ func (s *server) open(r request) packet {
 	if len(s.files) >= maxOpenFiles {
 		return r.status(fmt.Errorf("the limit of %d open files is reached", maxOpenFiles))
 	}
+	began := time.Now()
 	f, err := openFile(r, s.mount)
 	if err != nil {
+		if !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.EEXIST) { // which clients expect
+			explain(s.mount, r.path, err, began)
+		}
 		return r.status(err)
 	}
 	s.opened++

@@ -55,30 +55,32 @@ var buffers = sync.Pool{New: func() any { return new(buffer) }}
 func (f *file) drain(send func(packet) error) {
 	buf := buffers.Get().(*buffer)
 	defer buffers.Put(buf)
-	for r, ok := f.next(); ok; {
+	q := &f.queue
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for r, ok := f.nextLocked(); ok; r, ok = f.nextLocked() {
+		q.mu.Unlock()
 		reply := f.run(r, buf)
-		// The file is given up before the reply, so that the client's next request keeps its order with other files.
-		r, ok = f.next()
+		// A request that follows the last reply must find the queue idle, to keep its order with other files.
+		q.mu.Lock()
 		if send(reply) != nil {
 			return
 		}
 	}
+	q.running = false
 }
 
-// next takes the first request that is ready, or else gives up the file.
+// nextLocked takes the first request that is ready.
 //
 // Clients send several reads at once, so a short read leaves a gap before the others. scp asks for the gap, and the
 // others stay queued until it is filled. sshfs waits for the others and ignores their replies, so they fail at once, as
 // they do before a close. Filling each read instead would hold back the lines of a live stream.
-func (f *file) next() (r request, ok bool) {
+func (f *file) nextLocked() (r request, ok bool) {
 	q := &f.queue
-	q.mu.Lock()
-	defer q.mu.Unlock()
 	i := slices.IndexFunc(q.waiting, func(r request) bool {
-		return r.kind != typeRead || f.mounted || !f.leavesGap(r.offset)
+		return r.kind != typeRead || f.sshfs || !f.leavesGap(r.offset)
 	})
 	if i < 0 {
-		q.running = false
 		return r, false
 	}
 	if q.waiting[i].kind == typeClose {
