@@ -14,6 +14,10 @@ import (
 	"missingos/srv/dc/sshwire"
 )
 
+// ServerVersion is how a server introduces itself. OpenSSH's client tells a server that its output has been closed only
+// if the name begins like this. With any other, `ssh cluster yes | head -1` would never end.
+const ServerVersion = "SSH-2.0-OpenSSH_compatible dc-ssh"
+
 // LimitSilence makes a connection fail when the other machine has not answered for [sshwire.LinkTimeout].
 func LimitSilence(c *net.TCPConn) error {
 	raw, err := c.SyscallConn()

@@ -39,6 +39,7 @@ func listen(address string, gateway ssh.PublicKey) (net.Listener, *ssh.ServerCon
 		return nil, nil, err
 	}
 	config := &ssh.ServerConfig{
+		ServerVersion: link.ServerVersion,
 		PublicKeyCallback: func(_ ssh.ConnMetadata, key ssh.PublicKey) (*ssh.Permissions, error) {
 			if !bytes.Equal(key.Marshal(), gateway.Marshal()) {
 				return nil, errors.New("not the gateway's key")

@@ -20,6 +20,7 @@ func TestWithOpenSSHsClient(t *testing.T) {
 		{"half close", `seq 3 | ssh task tac`, "3\n2\n1\n"},
 		{"closed output", `seq 99 | ssh task 'exec >&- 2>&-; exit $(wc -l)'; echo $?`, "99\n"},
 		{"unread input", `yes | ssh task head -1; echo $?`, "y\n0\n"},
+		{"unread output", `ssh task yes | head -1`, "y\n"},
 		{"settings", `ssh task 'umask; echo $0 ${PWD#$HOME}${SSH_TTY-none}'`, "0022\nbash none\n"},
 		{"signals", `ssh task 'grep -cE "Sig(Ign|Blk):.*[08]0{7}$" /proc/self/status'`, "2\n"},
 		{"descriptors", `ssh -tt task 'ls -l /proc/$$/fd | grep -cE "ptmx|$SSH_TTY$"'`, "3\r\n"},
