@@ -84,7 +84,7 @@ func whoami(ctx context.Context) ([]synth.Pair, error) {
 	if u, err := user.LookupId(name); err == nil {
 		name = u.Username
 	}
-	if p.Via != nil && p.Via.Unchecked { // this machine may know the uid under another name
+	if p.Via != nil && (p.Via.Unchecked || p.Via.SSH) { // this machine may know the uid under another name
 		name = p.Via.User
 	}
 	pairs := []synth.Pair{{Key: "user", Value: name}, {Key: "uid", Value: p.UID}, {Key: "gid", Value: p.GID}, {Key: "node", Value: p.Node}}

@@ -104,6 +104,7 @@ type Version struct {
 type user struct {
 	used, quota work.Amount
 	jobs, tasks int // alive, and desired by those
+	sessions    int // the tasks among used that are SSH sessions
 
 	reservation    *reservation
 	reserveAfterMs int64
@@ -387,6 +388,9 @@ func (c *Cell) count(n *Node, v *Version, t *work.Task, sign int64, news *News) 
 // take is the part of count that a round also does on trial.
 func (c *Cell) take(n *Node, v *Version, sign int64) {
 	v.Job.user.used.Add(sign, v.Need)
+	if v.isSession() {
+		v.Job.user.sessions += int(sign)
+	}
 	if v.Preemptible {
 		n.lent.Add(sign, v.Need)
 		return

@@ -144,8 +144,14 @@ func (v *Version) allowance() (tasks int, by work.Resource) {
 			}
 		}
 	}
+	// A user whose jobs fill the quota must be able to log in and stop them.
+	if tasks == 0 && v.isSession() && u.sessions == 0 && v.Need.Share(u.quota) <= 1 {
+		tasks = 1
+	}
 	return tasks, by
 }
+
+func (v *Version) isSession() bool { return v.Record.Delegation.GetSshUser() != "" }
 
 // place gives tasks nodes, or victims. It tells how many have got either.
 func (r *round) place(d *demand, a *ask, tasks []uint32) int {

@@ -43,6 +43,8 @@ func (st *state) apply(req *dcpb.AuthChangeRequest, by dc.Principal, trees []str
 		return st.removeUser(name)
 	case dir == "groups" && req.Remove:
 		return st.removeGroup(rest)
+	case dir == "users" && file == "keys" && req.Remove && by.AtSSHGateway():
+		return st.removeKey(name, string(text))
 	case req.Make || req.Remove:
 	case req.Path == "ctl":
 		words := strict.Fields(string(text))

@@ -21,8 +21,9 @@ func (s *Service) Guard() guard.Table {
 		dcpb.Auth_FinishOIDC_FullMethodName: {Class: guard.Node, Check: checkFinishOIDC},
 
 		dcpb.Auth_ListSecrets_FullMethodName: {Class: guard.User},
+		dcpb.Auth_PutSecret_FullMethodName:   {Class: guard.User, Check: checkPutSecret},
 		dcpb.Auth_Secrets_FullMethodName:     {Class: guard.Node, Check: checkSecrets},
-		dcpb.Auth_SignJob_FullMethodName:     {Class: guard.Node},
+		dcpb.Auth_SignJob_FullMethodName:     {Class: guard.Node, Check: checkSignJob},
 	}
 }
 
@@ -36,6 +37,20 @@ func checkLogout(_ context.Context, c *guard.Call) error {
 func checkFinishOIDC(_ context.Context, c *guard.Call) error {
 	if req, _ := c.Request.(*dcpb.AuthFinishOIDCRequest); c.Worker && len(req.GetWebHash()) > 0 {
 		return denied("a worker has no web sessions")
+	}
+	return nil
+}
+
+func checkPutSecret(_ context.Context, c *guard.Call) error {
+	if c.Worker && !c.Who.InSSHSession() {
+		return denied("on a worker only an SSH session may change secrets; otherwise only full members may do this")
+	}
+	return nil
+}
+
+func checkSignJob(_ context.Context, c *guard.Call) error {
+	if req, _ := c.Request.(*dcpb.AuthJobRequest); c.Worker && req.GetSsh() {
+		return denied("a worker has no SSH gateway")
 	}
 	return nil
 }

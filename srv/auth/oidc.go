@@ -62,7 +62,7 @@ func (s *Service) checkProviderOptions(ctx context.Context, l *leader, by dc.Pri
 		return err
 	}
 	return l.view(ctx, func(r storage.Reader) error {
-		_, err := unsealFor(r, policy.Subject(by), strings.Fields(p.SecretName+" "+p.DeviceSecretName))
+		_, err := unsealFor(r, policy.Subject(by), strings.Fields(p.SecretName+" "+p.DeviceSecretName), false)
 		return err
 	})
 }

@@ -75,6 +75,8 @@ func secretCommand(r storage.Reader, p dc.Principal, req *dcpb.AuthPutSecretRequ
 	switch d := rules.MayChangeSecret(p, req.Name, put.Secret.Uid); {
 	case !d.Allow:
 		return nil, dc.Errorf(dc.Denied, "", "", "%s", d.Why)
+	case p.Via != nil && p.Via.Worker && put.Secret.Uid != policy.Subject(p):
+		return nil, denied("it belongs to user %d, and on a worker only its owner may change it", put.Secret.Uid)
 	case req.Delete && !exists, !req.Delete && exists && len(req.Value) == 0:
 		return nil, nil
 	case req.Delete || len(req.Value) == 0:
@@ -142,7 +144,7 @@ func (s *Service) Secrets(ctx context.Context, req *dcpb.AuthJobRequest) (*dcpb.
 		return s.deliverToIngress(ctx, l, p.Node, req)
 	case len(req.Check) > 0:
 		return &dcpb.AuthSecretsReply{}, l.view(ctx, func(r storage.Reader) error {
-			_, err := unsealFor(r, req.Owner, req.Check)
+			_, err := unsealFor(r, req.Owner, req.Check, req.Ssh)
 			return dc.Wrap(err, op, "")
 		})
 	}
@@ -184,7 +186,7 @@ func (s *Service) deliver(ctx context.Context, l *leader, node dc.NodeID, req *d
 				return dc.Errorf(dc.Denied, "", "", "job %s may not have the secret %s: %s", job.Job, name, d.Why)
 			}
 		}
-		values, err = unsealFor(r, job.Via.Subject, placed[at].Secrets)
+		values, err = unsealFor(r, job.Via.Subject, placed[at].Secrets, false)
 		return err
 	})
 	return values, err
@@ -205,18 +207,22 @@ func (s *Service) deliverToIngress(ctx context.Context, l *leader, node dc.NodeI
 	}
 	reply := &dcpb.AuthSecretsReply{}
 	return reply, l.view(ctx, func(r storage.Reader) (err error) {
-		reply.Values, err = unsealFor(r, req.Owner, req.Check)
+		reply.Values, err = unsealFor(r, req.Owner, req.Check, false)
 		return err
 	})
 }
 
 // unsealFor gives the values of secrets that a user may give to jobs.
-func unsealFor(r storage.Reader, user uint32, names []string) (map[string][]byte, error) {
+func unsealFor(r storage.Reader, user uint32, names []string, overSSH bool) (map[string][]byte, error) {
 	rules, err := rulesOf(r)
 	if err != nil {
 		return nil, err
 	}
 	c, _ := meta.Cluster(r)
+	mayUse := rules.MayUseSecret
+	if overSSH {
+		mayUse = rules.MayUseSecretOverSSH
+	}
 	values := map[string][]byte{}
 	for _, name := range names {
 		secret, ok := meta.Secret(r, name)
@@ -224,7 +230,7 @@ func unsealFor(r storage.Reader, user uint32, names []string) (map[string][]byte
 			return nil, dc.Errorf(dc.NotFound, "", "", "there is no secret %s; write it to /dc/auth/secrets/%[1]s",
 				name)
 		}
-		if d := rules.MayUseSecret(user, name, secret.Uid); !d.Allow {
+		if d := mayUse(user, name, secret.Uid); !d.Allow {
 			return nil, dc.Errorf(dc.Denied, "", "", "user %d may not use the secret %s: %s", user, name, d.Why)
 		}
 		if values[name], err = unseal(c, secret); err != nil {

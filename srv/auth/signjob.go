@@ -38,6 +38,12 @@ func (s *Service) SignJob(ctx context.Context, req *dcpb.AuthJobRequest) (*dcpb.
 	}
 	job := pki.Job{Name: placed[at].Name, ID: req.Job, UID: placed[at].Owner.GetUid(), Node: p.Node}
 	job.Host = placed[at].Host
+	if req.Ssh {
+		if !job.IsSSHGateway() {
+			return nil, dc.Errorf(dc.Denied, op, "", "job %s is not the SSH gateway", job.Name)
+		}
+		job.UID, job.Host, job.SSH = req.Owner, false, true
+	}
 	var c *command.MetaCluster
 	err = l.view(ctx, func(r storage.Reader) error {
 		c, _ = meta.Cluster(r)

@@ -238,8 +238,8 @@ func (c *accessCheck) checkPaths(ctx context.Context) (string, error) {
 		}
 		if c.reserved(at.path) || c.reserved(name) {
 			return "", dc.Errorf(dc.Denied, "", c.access.Ino.String(),
-				"/dc/%s is closed to workers; use /dc/jobs and /dc/log. So are /dc/%s and /dc/%s",
-				jobsPath, s3state.Dir, keydir.Ingress)
+				"/dc/%s is closed to workers; use /dc/jobs and /dc/log. So are /dc/%s, /dc/%s and /dc/%s",
+				jobsPath, s3state.Dir, keydir.SSH, keydir.Ingress)
 		}
 		switch {
 		case at.closed != nil:
@@ -273,12 +273,13 @@ func (c *accessCheck) checkPaths(ctx context.Context) (string, error) {
 		"the file and its directory have been removed, so only its owner can still use it here")
 }
 
-// reserved tells whether a caller on a worker would read, list or change something of jobsPath or of the keys of S3
-// and the ingress. Lookups pass, as under a rule, and so does root's count of the whole tree.
+// reserved tells whether a caller on a worker would read, list or change something of jobsPath or of the keys of S3,
+// SSH and the ingress. Lookups pass, as under a rule, and so does root's count of the whole tree.
 func (c *accessCheck) reserved(name string) bool {
 	a := c.access
 	return onWorker(c.p) &&
-		(policy.Within(name, jobsPath) || policy.Within(name, s3state.Dir) || policy.Within(name, keydir.Ingress)) &&
+		(policy.Within(name, jobsPath) || policy.Within(name, s3state.Dir) || policy.Within(name, keydir.Ingress) ||
+			policy.Within(name, keydir.SSH)) &&
 		(a.Want&file.MayWrite != 0 || a.Name == "" && a.Want&(file.MayRead|file.MayExec) != 0)
 }
 

@@ -69,6 +69,9 @@ type Delegation struct {
 	Web       bool // a caller of the web listener
 	Worker    bool // the request came from a worker; the guard sets this, and relays keep it
 	Believed  bool // mode open without a login: Principal.UID stands for Subject
+	// SSH says that User has logged in by SSH. With a job, the caller is the task of that session. Without one it is the
+	// gateway's member, which has had the request from the user's client.
+	SSH bool `json:",omitempty"`
 }
 
 // A Grant allows reading a path below /dc with all below it, and changing it if Write is set.
@@ -109,6 +112,14 @@ func (p Principal) Privileged() bool {
 
 // SignedIn tells whether p is a user with a session of the web listener. A caller with root's token has none.
 func (p Principal) SignedIn() bool { return p.Via != nil && p.Via.Web && p.Via.Login != 0 }
+
+// InSSHSession tells whether p is a process of an SSH session. It has the rights of its user, and administers nothing.
+func (p Principal) InSSHSession() bool { return p.Via != nil && p.Via.SSH && p.Job != "" }
+
+// AtSSHGateway tells whether p is an SSH client whose request has passed no task and no worker.
+func (p Principal) AtSSHGateway() bool {
+	return p.Via != nil && p.Via.SSH && p.Job == "" && !p.Via.Worker
+}
 
 // NeedsModes tells whether a service must check modes for p, because no trusted kernel has done so.
 func (p Principal) NeedsModes() bool { return p.Via != nil && (p.Via.Worker || p.Via.Unchecked) }

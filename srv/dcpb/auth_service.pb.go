@@ -1087,14 +1087,16 @@ func (x *AuthPutSecretRequest) GetDelete() bool {
 }
 
 type AuthJobRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Job           uint64                 `protobuf:"varint,2,opt,name=job,proto3" json:"job,omitempty"`
-	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
-	Csr           []byte                 `protobuf:"bytes,4,opt,name=csr,proto3" json:"csr,omitempty"`
-	Check         []string               `protobuf:"bytes,5,rep,name=check,proto3" json:"check,omitempty"` // at a submit: may the owner use these secrets? No values are returned
-	Owner         uint32                 `protobuf:"varint,6,opt,name=owner,proto3" json:"owner,omitempty"`
-	Ingress       bool                   `protobuf:"varint,7,opt,name=ingress,proto3" json:"ingress,omitempty"` // with check: job is the ingress, and the values are returned
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Header  *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Job     uint64                 `protobuf:"varint,2,opt,name=job,proto3" json:"job,omitempty"`
+	Version uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	Csr     []byte                 `protobuf:"bytes,4,opt,name=csr,proto3" json:"csr,omitempty"`
+	Check   []string               `protobuf:"bytes,5,rep,name=check,proto3" json:"check,omitempty"` // at a submit: may the owner use these secrets? No values are returned
+	Owner   uint32                 `protobuf:"varint,6,opt,name=owner,proto3" json:"owner,omitempty"`
+	Ingress bool                   `protobuf:"varint,7,opt,name=ingress,proto3" json:"ingress,omitempty"` // with check: job is the ingress, and the values are returned
+	// With check: the submitter is an SSH session. With csr: job is the SSH gateway, which connects for owner.
+	Ssh           bool `protobuf:"varint,8,opt,name=ssh,proto3" json:"ssh,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1174,6 +1176,13 @@ func (x *AuthJobRequest) GetOwner() uint32 {
 func (x *AuthJobRequest) GetIngress() bool {
 	if x != nil {
 		return x.Ingress
+	}
+	return false
+}
+
+func (x *AuthJobRequest) GetSsh() bool {
+	if x != nil {
+		return x.Ssh
 	}
 	return false
 }
@@ -1671,6 +1680,170 @@ func (x *AuthCallerRequest) GetHash() []byte {
 	return nil
 }
 
+type AuthSSHRequest struct {
+	state         protoimpl.MessageState  `protogen:"open.v1"`
+	Header        *Header                 `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Logins        []*AuthSSHRequest_Login `protobuf:"bytes,2,rep,name=logins,proto3" json:"logins,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuthSSHRequest) Reset() {
+	*x = AuthSSHRequest{}
+	mi := &file_auth_service_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuthSSHRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuthSSHRequest) ProtoMessage() {}
+
+func (x *AuthSSHRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_auth_service_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuthSSHRequest.ProtoReflect.Descriptor instead.
+func (*AuthSSHRequest) Descriptor() ([]byte, []int) {
+	return file_auth_service_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *AuthSSHRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *AuthSSHRequest) GetLogins() []*AuthSSHRequest_Login {
+	if x != nil {
+		return x.Logins
+	}
+	return nil
+}
+
+type AuthSSHReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Callers       []*AuthSSHCaller       `protobuf:"bytes,1,rep,name=callers,proto3" json:"callers,omitempty"` // one for each login
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuthSSHReply) Reset() {
+	*x = AuthSSHReply{}
+	mi := &file_auth_service_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuthSSHReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuthSSHReply) ProtoMessage() {}
+
+func (x *AuthSSHReply) ProtoReflect() protoreflect.Message {
+	mi := &file_auth_service_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuthSSHReply.ProtoReflect.Descriptor instead.
+func (*AuthSSHReply) Descriptor() ([]byte, []int) {
+	return file_auth_service_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *AuthSSHReply) GetCallers() []*AuthSSHCaller {
+	if x != nil {
+		return x.Callers
+	}
+	return nil
+}
+
+type AuthSSHCaller struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Refusal       string                 `protobuf:"bytes,1,opt,name=refusal,proto3" json:"refusal,omitempty"` // if it is set, nothing else is
+	Principal     *Principal             `protobuf:"bytes,2,opt,name=principal,proto3" json:"principal,omitempty"`
+	UserId        uint64                 `protobuf:"varint,3,opt,name=user_id,json=userId,proto3" json:"user_id,omitempty"`
+	Withdrawal    uint64                 `protobuf:"varint,4,opt,name=withdrawal,proto3" json:"withdrawal,omitempty"` // the serial of the latest one that the principal takes into account
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuthSSHCaller) Reset() {
+	*x = AuthSSHCaller{}
+	mi := &file_auth_service_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuthSSHCaller) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuthSSHCaller) ProtoMessage() {}
+
+func (x *AuthSSHCaller) ProtoReflect() protoreflect.Message {
+	mi := &file_auth_service_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuthSSHCaller.ProtoReflect.Descriptor instead.
+func (*AuthSSHCaller) Descriptor() ([]byte, []int) {
+	return file_auth_service_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *AuthSSHCaller) GetRefusal() string {
+	if x != nil {
+		return x.Refusal
+	}
+	return ""
+}
+
+func (x *AuthSSHCaller) GetPrincipal() *Principal {
+	if x != nil {
+		return x.Principal
+	}
+	return nil
+}
+
+func (x *AuthSSHCaller) GetUserId() uint64 {
+	if x != nil {
+		return x.UserId
+	}
+	return 0
+}
+
+func (x *AuthSSHCaller) GetWithdrawal() uint64 {
+	if x != nil {
+		return x.Withdrawal
+	}
+	return 0
+}
+
 type AuthWebLinkRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1681,7 +1854,7 @@ type AuthWebLinkRequest struct {
 
 func (x *AuthWebLinkRequest) Reset() {
 	*x = AuthWebLinkRequest{}
-	mi := &file_auth_service_proto_msgTypes[25]
+	mi := &file_auth_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1693,7 +1866,7 @@ func (x *AuthWebLinkRequest) String() string {
 func (*AuthWebLinkRequest) ProtoMessage() {}
 
 func (x *AuthWebLinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[25]
+	mi := &file_auth_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1706,7 +1879,7 @@ func (x *AuthWebLinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthWebLinkRequest.ProtoReflect.Descriptor instead.
 func (*AuthWebLinkRequest) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{25}
+	return file_auth_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *AuthWebLinkRequest) GetHeader() *Header {
@@ -1735,7 +1908,7 @@ type AuthWebLoginRequest struct {
 
 func (x *AuthWebLoginRequest) Reset() {
 	*x = AuthWebLoginRequest{}
-	mi := &file_auth_service_proto_msgTypes[26]
+	mi := &file_auth_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1747,7 +1920,7 @@ func (x *AuthWebLoginRequest) String() string {
 func (*AuthWebLoginRequest) ProtoMessage() {}
 
 func (x *AuthWebLoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[26]
+	mi := &file_auth_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1760,7 +1933,7 @@ func (x *AuthWebLoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthWebLoginRequest.ProtoReflect.Descriptor instead.
 func (*AuthWebLoginRequest) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{26}
+	return file_auth_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *AuthWebLoginRequest) GetHeader() *Header {
@@ -1802,7 +1975,7 @@ type AuthBeginOIDCRequest struct {
 
 func (x *AuthBeginOIDCRequest) Reset() {
 	*x = AuthBeginOIDCRequest{}
-	mi := &file_auth_service_proto_msgTypes[27]
+	mi := &file_auth_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1814,7 +1987,7 @@ func (x *AuthBeginOIDCRequest) String() string {
 func (*AuthBeginOIDCRequest) ProtoMessage() {}
 
 func (x *AuthBeginOIDCRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[27]
+	mi := &file_auth_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1827,7 +2000,7 @@ func (x *AuthBeginOIDCRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthBeginOIDCRequest.ProtoReflect.Descriptor instead.
 func (*AuthBeginOIDCRequest) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{27}
+	return file_auth_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *AuthBeginOIDCRequest) GetHeader() *Header {
@@ -1865,7 +2038,7 @@ type AuthOIDCFlow struct {
 
 func (x *AuthOIDCFlow) Reset() {
 	*x = AuthOIDCFlow{}
-	mi := &file_auth_service_proto_msgTypes[28]
+	mi := &file_auth_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1877,7 +2050,7 @@ func (x *AuthOIDCFlow) String() string {
 func (*AuthOIDCFlow) ProtoMessage() {}
 
 func (x *AuthOIDCFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[28]
+	mi := &file_auth_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1890,7 +2063,7 @@ func (x *AuthOIDCFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthOIDCFlow.ProtoReflect.Descriptor instead.
 func (*AuthOIDCFlow) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{28}
+	return file_auth_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *AuthOIDCFlow) GetUrl() string {
@@ -1954,7 +2127,7 @@ type AuthFinishOIDCRequest struct {
 
 func (x *AuthFinishOIDCRequest) Reset() {
 	*x = AuthFinishOIDCRequest{}
-	mi := &file_auth_service_proto_msgTypes[29]
+	mi := &file_auth_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1966,7 +2139,7 @@ func (x *AuthFinishOIDCRequest) String() string {
 func (*AuthFinishOIDCRequest) ProtoMessage() {}
 
 func (x *AuthFinishOIDCRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[29]
+	mi := &file_auth_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1979,7 +2152,7 @@ func (x *AuthFinishOIDCRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthFinishOIDCRequest.ProtoReflect.Descriptor instead.
 func (*AuthFinishOIDCRequest) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{29}
+	return file_auth_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *AuthFinishOIDCRequest) GetHeader() *Header {
@@ -2055,7 +2228,7 @@ type AuthFinishOIDCReply struct {
 
 func (x *AuthFinishOIDCReply) Reset() {
 	*x = AuthFinishOIDCReply{}
-	mi := &file_auth_service_proto_msgTypes[30]
+	mi := &file_auth_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2067,7 +2240,7 @@ func (x *AuthFinishOIDCReply) String() string {
 func (*AuthFinishOIDCReply) ProtoMessage() {}
 
 func (x *AuthFinishOIDCReply) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[30]
+	mi := &file_auth_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2080,7 +2253,7 @@ func (x *AuthFinishOIDCReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthFinishOIDCReply.ProtoReflect.Descriptor instead.
 func (*AuthFinishOIDCReply) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{30}
+	return file_auth_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *AuthFinishOIDCReply) GetLogin() *AuthLogin {
@@ -2095,6 +2268,58 @@ func (x *AuthFinishOIDCReply) GetSlowDown() bool {
 		return x.SlowDown
 	}
 	return false
+}
+
+type AuthSSHRequest_Login struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"` // a public key or certificate, in the wire format of SSH
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuthSSHRequest_Login) Reset() {
+	*x = AuthSSHRequest_Login{}
+	mi := &file_auth_service_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuthSSHRequest_Login) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuthSSHRequest_Login) ProtoMessage() {}
+
+func (x *AuthSSHRequest_Login) ProtoReflect() protoreflect.Message {
+	mi := &file_auth_service_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuthSSHRequest_Login.ProtoReflect.Descriptor instead.
+func (*AuthSSHRequest_Login) Descriptor() ([]byte, []int) {
+	return file_auth_service_proto_rawDescGZIP(), []int{25, 0}
+}
+
+func (x *AuthSSHRequest_Login) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *AuthSSHRequest_Login) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
 }
 
 var File_auth_service_proto protoreflect.FileDescriptor
@@ -2190,7 +2415,7 @@ const file_auth_service_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x03 \x01(\fR\x05value\x12\x16\n" +
-	"\x06delete\x18\x04 \x01(\bR\x06delete\"\xbb\x01\n" +
+	"\x06delete\x18\x04 \x01(\bR\x06delete\"\xcd\x01\n" +
 	"\x0eAuthJobRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03job\x18\x02 \x01(\x04R\x03job\x12\x18\n" +
@@ -2198,7 +2423,8 @@ const file_auth_service_proto_rawDesc = "" +
 	"\x03csr\x18\x04 \x01(\fR\x03csr\x12\x14\n" +
 	"\x05check\x18\x05 \x03(\tR\x05check\x12\x14\n" +
 	"\x05owner\x18\x06 \x01(\rR\x05owner\x12\x18\n" +
-	"\aingress\x18\a \x01(\bR\aingress\"\x8a\x01\n" +
+	"\aingress\x18\a \x01(\bR\aingress\x12\x10\n" +
+	"\x03ssh\x18\b \x01(\bR\x03ssh\"\x8a\x01\n" +
 	"\x10AuthSecretsReply\x12;\n" +
 	"\x06values\x18\x01 \x03(\v2#.dc.v1.AuthSecretsReply.ValuesEntryR\x06values\x1a9\n" +
 	"\vValuesEntry\x12\x10\n" +
@@ -2233,7 +2459,22 @@ const file_auth_service_proto_rawDesc = "" +
 	"\bprotocol\x18\x02 \x01(\tR\bprotocol\x12\x1c\n" +
 	"\tanonymous\x18\x03 \x01(\bR\tanonymous\x12\x12\n" +
 	"\x04user\x18\x04 \x01(\tR\x04user\x12\x12\n" +
-	"\x04hash\x18\x05 \x01(\fR\x04hash\"O\n" +
+	"\x04hash\x18\x05 \x01(\fR\x04hash\"\x9b\x01\n" +
+	"\x0eAuthSSHRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x123\n" +
+	"\x06logins\x18\x02 \x03(\v2\x1b.dc.v1.AuthSSHRequest.LoginR\x06logins\x1a-\n" +
+	"\x05Login\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\fR\x03key\">\n" +
+	"\fAuthSSHReply\x12.\n" +
+	"\acallers\x18\x01 \x03(\v2\x14.dc.v1.AuthSSHCallerR\acallers\"\x92\x01\n" +
+	"\rAuthSSHCaller\x12\x18\n" +
+	"\arefusal\x18\x01 \x01(\tR\arefusal\x12.\n" +
+	"\tprincipal\x18\x02 \x01(\v2\x10.dc.v1.PrincipalR\tprincipal\x12\x17\n" +
+	"\auser_id\x18\x03 \x01(\x04R\x06userId\x12\x1e\n" +
+	"\n" +
+	"withdrawal\x18\x04 \x01(\x04R\n" +
+	"withdrawal\"O\n" +
 	"\x12AuthWebLinkRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04hash\x18\x02 \x01(\fR\x04hash\"\x8a\x01\n" +
@@ -2267,7 +2508,7 @@ const file_auth_service_proto_rawDesc = "" +
 	"\bweb_hash\x18\t \x01(\fR\awebHash\"Z\n" +
 	"\x13AuthFinishOIDCReply\x12&\n" +
 	"\x05login\x18\x01 \x01(\v2\x10.dc.v1.AuthLoginR\x05login\x12\x1b\n" +
-	"\tslow_down\x18\x02 \x01(\bR\bslowDown2\xab\a\n" +
+	"\tslow_down\x18\x02 \x01(\bR\bslowDown2\xe5\a\n" +
 	"\x04Auth\x122\n" +
 	"\x05Rules\x12\x17.dc.v1.AuthRulesRequest\x1a\x10.dc.v1.AuthRules\x12@\n" +
 	"\bStanding\x12\x1a.dc.v1.AuthStandingRequest\x1a\x18.dc.v1.AuthStandingReply\x122\n" +
@@ -2280,7 +2521,9 @@ const file_auth_service_proto_rawDesc = "" +
 	"\aSignJob\x12\x15.dc.v1.AuthJobRequest\x1a\x17.dc.v1.AuthSignJobReply\x12C\n" +
 	"\vListSecrets\x12\x1d.dc.v1.AuthListSecretsRequest\x1a\x15.dc.v1.AuthSecretList\x124\n" +
 	"\x04Seal\x12\x16.dc.v1.AuthSealRequest\x1a\x14.dc.v1.AuthSealReply\x124\n" +
-	"\x06Caller\x12\x18.dc.v1.AuthCallerRequest\x1a\x10.dc.v1.Principal\x126\n" +
+	"\x06Caller\x12\x18.dc.v1.AuthCallerRequest\x1a\x10.dc.v1.Principal\x128\n" +
+	"\n" +
+	"SSHCallers\x12\x15.dc.v1.AuthSSHRequest\x1a\x13.dc.v1.AuthSSHReply\x126\n" +
 	"\aWebLink\x12\x19.dc.v1.AuthWebLinkRequest\x1a\x10.dc.v1.AuthLogin\x128\n" +
 	"\bWebLogin\x12\x1a.dc.v1.AuthWebLoginRequest\x1a\x10.dc.v1.AuthLogin\x12=\n" +
 	"\tBeginOIDC\x12\x1b.dc.v1.AuthBeginOIDCRequest\x1a\x13.dc.v1.AuthOIDCFlow\x12F\n" +
@@ -2299,7 +2542,7 @@ func file_auth_service_proto_rawDescGZIP() []byte {
 	return file_auth_service_proto_rawDescData
 }
 
-var file_auth_service_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
+var file_auth_service_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_auth_service_proto_goTypes = []any{
 	(*AuthRulesRequest)(nil),       // 0: dc.v1.AuthRulesRequest
 	(*AuthRules)(nil),              // 1: dc.v1.AuthRules
@@ -2326,80 +2569,90 @@ var file_auth_service_proto_goTypes = []any{
 	(*AuthSealRequest)(nil),        // 22: dc.v1.AuthSealRequest
 	(*AuthSealReply)(nil),          // 23: dc.v1.AuthSealReply
 	(*AuthCallerRequest)(nil),      // 24: dc.v1.AuthCallerRequest
-	(*AuthWebLinkRequest)(nil),     // 25: dc.v1.AuthWebLinkRequest
-	(*AuthWebLoginRequest)(nil),    // 26: dc.v1.AuthWebLoginRequest
-	(*AuthBeginOIDCRequest)(nil),   // 27: dc.v1.AuthBeginOIDCRequest
-	(*AuthOIDCFlow)(nil),           // 28: dc.v1.AuthOIDCFlow
-	(*AuthFinishOIDCRequest)(nil),  // 29: dc.v1.AuthFinishOIDCRequest
-	(*AuthFinishOIDCReply)(nil),    // 30: dc.v1.AuthFinishOIDCReply
-	nil,                            // 31: dc.v1.AuthStandingReply.VersionsEntry
-	nil,                            // 32: dc.v1.AuthSecretsReply.ValuesEntry
-	(*Header)(nil),                 // 33: dc.v1.Header
-	(*Principal)(nil),              // 34: dc.v1.Principal
+	(*AuthSSHRequest)(nil),         // 25: dc.v1.AuthSSHRequest
+	(*AuthSSHReply)(nil),           // 26: dc.v1.AuthSSHReply
+	(*AuthSSHCaller)(nil),          // 27: dc.v1.AuthSSHCaller
+	(*AuthWebLinkRequest)(nil),     // 28: dc.v1.AuthWebLinkRequest
+	(*AuthWebLoginRequest)(nil),    // 29: dc.v1.AuthWebLoginRequest
+	(*AuthBeginOIDCRequest)(nil),   // 30: dc.v1.AuthBeginOIDCRequest
+	(*AuthOIDCFlow)(nil),           // 31: dc.v1.AuthOIDCFlow
+	(*AuthFinishOIDCRequest)(nil),  // 32: dc.v1.AuthFinishOIDCRequest
+	(*AuthFinishOIDCReply)(nil),    // 33: dc.v1.AuthFinishOIDCReply
+	nil,                            // 34: dc.v1.AuthStandingReply.VersionsEntry
+	nil,                            // 35: dc.v1.AuthSecretsReply.ValuesEntry
+	(*AuthSSHRequest_Login)(nil),   // 36: dc.v1.AuthSSHRequest.Login
+	(*Header)(nil),                 // 37: dc.v1.Header
+	(*Principal)(nil),              // 38: dc.v1.Principal
 }
 var file_auth_service_proto_depIdxs = []int32{
-	33, // 0: dc.v1.AuthRulesRequest.header:type_name -> dc.v1.Header
+	37, // 0: dc.v1.AuthRulesRequest.header:type_name -> dc.v1.Header
 	4,  // 1: dc.v1.AuthRules.rules:type_name -> dc.v1.AuthRule
 	5,  // 2: dc.v1.AuthRules.limits:type_name -> dc.v1.AuthLimit
 	3,  // 3: dc.v1.AuthRules.withdrawals:type_name -> dc.v1.AuthWithdrawal
 	2,  // 4: dc.v1.AuthRules.protocols:type_name -> dc.v1.AuthProtocol
-	33, // 5: dc.v1.AuthStandingRequest.header:type_name -> dc.v1.Header
+	37, // 5: dc.v1.AuthStandingRequest.header:type_name -> dc.v1.Header
 	8,  // 6: dc.v1.AuthStandingReply.logins:type_name -> dc.v1.AuthLogin
-	31, // 7: dc.v1.AuthStandingReply.versions:type_name -> dc.v1.AuthStandingReply.VersionsEntry
-	34, // 8: dc.v1.AuthLogin.principal:type_name -> dc.v1.Principal
-	33, // 9: dc.v1.AuthLoginRequest.header:type_name -> dc.v1.Header
-	33, // 10: dc.v1.AuthLogoutRequest.header:type_name -> dc.v1.Header
-	33, // 11: dc.v1.AuthReadRequest.header:type_name -> dc.v1.Header
-	33, // 12: dc.v1.AuthChangeRequest.header:type_name -> dc.v1.Header
-	33, // 13: dc.v1.AuthPutSecretRequest.header:type_name -> dc.v1.Header
-	33, // 14: dc.v1.AuthJobRequest.header:type_name -> dc.v1.Header
-	32, // 15: dc.v1.AuthSecretsReply.values:type_name -> dc.v1.AuthSecretsReply.ValuesEntry
-	33, // 16: dc.v1.AuthListSecretsRequest.header:type_name -> dc.v1.Header
+	34, // 7: dc.v1.AuthStandingReply.versions:type_name -> dc.v1.AuthStandingReply.VersionsEntry
+	38, // 8: dc.v1.AuthLogin.principal:type_name -> dc.v1.Principal
+	37, // 9: dc.v1.AuthLoginRequest.header:type_name -> dc.v1.Header
+	37, // 10: dc.v1.AuthLogoutRequest.header:type_name -> dc.v1.Header
+	37, // 11: dc.v1.AuthReadRequest.header:type_name -> dc.v1.Header
+	37, // 12: dc.v1.AuthChangeRequest.header:type_name -> dc.v1.Header
+	37, // 13: dc.v1.AuthPutSecretRequest.header:type_name -> dc.v1.Header
+	37, // 14: dc.v1.AuthJobRequest.header:type_name -> dc.v1.Header
+	35, // 15: dc.v1.AuthSecretsReply.values:type_name -> dc.v1.AuthSecretsReply.ValuesEntry
+	37, // 16: dc.v1.AuthListSecretsRequest.header:type_name -> dc.v1.Header
 	21, // 17: dc.v1.AuthSecretList.secrets:type_name -> dc.v1.AuthSecret
-	33, // 18: dc.v1.AuthSealRequest.header:type_name -> dc.v1.Header
-	33, // 19: dc.v1.AuthCallerRequest.header:type_name -> dc.v1.Header
-	33, // 20: dc.v1.AuthWebLinkRequest.header:type_name -> dc.v1.Header
-	33, // 21: dc.v1.AuthWebLoginRequest.header:type_name -> dc.v1.Header
-	33, // 22: dc.v1.AuthBeginOIDCRequest.header:type_name -> dc.v1.Header
-	33, // 23: dc.v1.AuthFinishOIDCRequest.header:type_name -> dc.v1.Header
-	8,  // 24: dc.v1.AuthFinishOIDCReply.login:type_name -> dc.v1.AuthLogin
-	0,  // 25: dc.v1.Auth.Rules:input_type -> dc.v1.AuthRulesRequest
-	6,  // 26: dc.v1.Auth.Standing:input_type -> dc.v1.AuthStandingRequest
-	9,  // 27: dc.v1.Auth.Login:input_type -> dc.v1.AuthLoginRequest
-	10, // 28: dc.v1.Auth.Logout:input_type -> dc.v1.AuthLogoutRequest
-	11, // 29: dc.v1.Auth.Read:input_type -> dc.v1.AuthReadRequest
-	13, // 30: dc.v1.Auth.Change:input_type -> dc.v1.AuthChangeRequest
-	14, // 31: dc.v1.Auth.PutSecret:input_type -> dc.v1.AuthPutSecretRequest
-	15, // 32: dc.v1.Auth.Secrets:input_type -> dc.v1.AuthJobRequest
-	15, // 33: dc.v1.Auth.SignJob:input_type -> dc.v1.AuthJobRequest
-	19, // 34: dc.v1.Auth.ListSecrets:input_type -> dc.v1.AuthListSecretsRequest
-	22, // 35: dc.v1.Auth.Seal:input_type -> dc.v1.AuthSealRequest
-	24, // 36: dc.v1.Auth.Caller:input_type -> dc.v1.AuthCallerRequest
-	25, // 37: dc.v1.Auth.WebLink:input_type -> dc.v1.AuthWebLinkRequest
-	26, // 38: dc.v1.Auth.WebLogin:input_type -> dc.v1.AuthWebLoginRequest
-	27, // 39: dc.v1.Auth.BeginOIDC:input_type -> dc.v1.AuthBeginOIDCRequest
-	29, // 40: dc.v1.Auth.FinishOIDC:input_type -> dc.v1.AuthFinishOIDCRequest
-	1,  // 41: dc.v1.Auth.Rules:output_type -> dc.v1.AuthRules
-	7,  // 42: dc.v1.Auth.Standing:output_type -> dc.v1.AuthStandingReply
-	8,  // 43: dc.v1.Auth.Login:output_type -> dc.v1.AuthLogin
-	18, // 44: dc.v1.Auth.Logout:output_type -> dc.v1.AuthDone
-	12, // 45: dc.v1.Auth.Read:output_type -> dc.v1.AuthReadReply
-	18, // 46: dc.v1.Auth.Change:output_type -> dc.v1.AuthDone
-	18, // 47: dc.v1.Auth.PutSecret:output_type -> dc.v1.AuthDone
-	16, // 48: dc.v1.Auth.Secrets:output_type -> dc.v1.AuthSecretsReply
-	17, // 49: dc.v1.Auth.SignJob:output_type -> dc.v1.AuthSignJobReply
-	20, // 50: dc.v1.Auth.ListSecrets:output_type -> dc.v1.AuthSecretList
-	23, // 51: dc.v1.Auth.Seal:output_type -> dc.v1.AuthSealReply
-	34, // 52: dc.v1.Auth.Caller:output_type -> dc.v1.Principal
-	8,  // 53: dc.v1.Auth.WebLink:output_type -> dc.v1.AuthLogin
-	8,  // 54: dc.v1.Auth.WebLogin:output_type -> dc.v1.AuthLogin
-	28, // 55: dc.v1.Auth.BeginOIDC:output_type -> dc.v1.AuthOIDCFlow
-	30, // 56: dc.v1.Auth.FinishOIDC:output_type -> dc.v1.AuthFinishOIDCReply
-	41, // [41:57] is the sub-list for method output_type
-	25, // [25:41] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	37, // 18: dc.v1.AuthSealRequest.header:type_name -> dc.v1.Header
+	37, // 19: dc.v1.AuthCallerRequest.header:type_name -> dc.v1.Header
+	37, // 20: dc.v1.AuthSSHRequest.header:type_name -> dc.v1.Header
+	36, // 21: dc.v1.AuthSSHRequest.logins:type_name -> dc.v1.AuthSSHRequest.Login
+	27, // 22: dc.v1.AuthSSHReply.callers:type_name -> dc.v1.AuthSSHCaller
+	38, // 23: dc.v1.AuthSSHCaller.principal:type_name -> dc.v1.Principal
+	37, // 24: dc.v1.AuthWebLinkRequest.header:type_name -> dc.v1.Header
+	37, // 25: dc.v1.AuthWebLoginRequest.header:type_name -> dc.v1.Header
+	37, // 26: dc.v1.AuthBeginOIDCRequest.header:type_name -> dc.v1.Header
+	37, // 27: dc.v1.AuthFinishOIDCRequest.header:type_name -> dc.v1.Header
+	8,  // 28: dc.v1.AuthFinishOIDCReply.login:type_name -> dc.v1.AuthLogin
+	0,  // 29: dc.v1.Auth.Rules:input_type -> dc.v1.AuthRulesRequest
+	6,  // 30: dc.v1.Auth.Standing:input_type -> dc.v1.AuthStandingRequest
+	9,  // 31: dc.v1.Auth.Login:input_type -> dc.v1.AuthLoginRequest
+	10, // 32: dc.v1.Auth.Logout:input_type -> dc.v1.AuthLogoutRequest
+	11, // 33: dc.v1.Auth.Read:input_type -> dc.v1.AuthReadRequest
+	13, // 34: dc.v1.Auth.Change:input_type -> dc.v1.AuthChangeRequest
+	14, // 35: dc.v1.Auth.PutSecret:input_type -> dc.v1.AuthPutSecretRequest
+	15, // 36: dc.v1.Auth.Secrets:input_type -> dc.v1.AuthJobRequest
+	15, // 37: dc.v1.Auth.SignJob:input_type -> dc.v1.AuthJobRequest
+	19, // 38: dc.v1.Auth.ListSecrets:input_type -> dc.v1.AuthListSecretsRequest
+	22, // 39: dc.v1.Auth.Seal:input_type -> dc.v1.AuthSealRequest
+	24, // 40: dc.v1.Auth.Caller:input_type -> dc.v1.AuthCallerRequest
+	25, // 41: dc.v1.Auth.SSHCallers:input_type -> dc.v1.AuthSSHRequest
+	28, // 42: dc.v1.Auth.WebLink:input_type -> dc.v1.AuthWebLinkRequest
+	29, // 43: dc.v1.Auth.WebLogin:input_type -> dc.v1.AuthWebLoginRequest
+	30, // 44: dc.v1.Auth.BeginOIDC:input_type -> dc.v1.AuthBeginOIDCRequest
+	32, // 45: dc.v1.Auth.FinishOIDC:input_type -> dc.v1.AuthFinishOIDCRequest
+	1,  // 46: dc.v1.Auth.Rules:output_type -> dc.v1.AuthRules
+	7,  // 47: dc.v1.Auth.Standing:output_type -> dc.v1.AuthStandingReply
+	8,  // 48: dc.v1.Auth.Login:output_type -> dc.v1.AuthLogin
+	18, // 49: dc.v1.Auth.Logout:output_type -> dc.v1.AuthDone
+	12, // 50: dc.v1.Auth.Read:output_type -> dc.v1.AuthReadReply
+	18, // 51: dc.v1.Auth.Change:output_type -> dc.v1.AuthDone
+	18, // 52: dc.v1.Auth.PutSecret:output_type -> dc.v1.AuthDone
+	16, // 53: dc.v1.Auth.Secrets:output_type -> dc.v1.AuthSecretsReply
+	17, // 54: dc.v1.Auth.SignJob:output_type -> dc.v1.AuthSignJobReply
+	20, // 55: dc.v1.Auth.ListSecrets:output_type -> dc.v1.AuthSecretList
+	23, // 56: dc.v1.Auth.Seal:output_type -> dc.v1.AuthSealReply
+	38, // 57: dc.v1.Auth.Caller:output_type -> dc.v1.Principal
+	26, // 58: dc.v1.Auth.SSHCallers:output_type -> dc.v1.AuthSSHReply
+	8,  // 59: dc.v1.Auth.WebLink:output_type -> dc.v1.AuthLogin
+	8,  // 60: dc.v1.Auth.WebLogin:output_type -> dc.v1.AuthLogin
+	31, // 61: dc.v1.Auth.BeginOIDC:output_type -> dc.v1.AuthOIDCFlow
+	33, // 62: dc.v1.Auth.FinishOIDC:output_type -> dc.v1.AuthFinishOIDCReply
+	46, // [46:63] is the sub-list for method output_type
+	29, // [29:46] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_auth_service_proto_init() }
@@ -2416,7 +2669,7 @@ func file_auth_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_auth_service_proto_rawDesc), len(file_auth_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   33,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -33,6 +33,7 @@ const (
 	Auth_ListSecrets_FullMethodName = "/dc.v1.Auth/ListSecrets"
 	Auth_Seal_FullMethodName        = "/dc.v1.Auth/Seal"
 	Auth_Caller_FullMethodName      = "/dc.v1.Auth/Caller"
+	Auth_SSHCallers_FullMethodName  = "/dc.v1.Auth/SSHCallers"
 	Auth_WebLink_FullMethodName     = "/dc.v1.Auth/WebLink"
 	Auth_WebLogin_FullMethodName    = "/dc.v1.Auth/WebLogin"
 	Auth_BeginOIDC_FullMethodName   = "/dc.v1.Auth/BeginOIDC"
@@ -61,6 +62,8 @@ type AuthClient interface {
 	Seal(ctx context.Context, in *AuthSealRequest, opts ...grpc.CallOption) (*AuthSealReply, error)
 	// Caller tells a full member's daemon whom a client of a foreign protocol acts as.
 	Caller(ctx context.Context, in *AuthCallerRequest, opts ...grpc.CallOption) (*Principal, error)
+	// SSHCallers does the same for the clients of the SSH gateway, by their public keys.
+	SSHCallers(ctx context.Context, in *AuthSSHRequest, opts ...grpc.CallOption) (*AuthSSHReply, error)
 	// WebLink records a link that signs its caller in, and WebLogin uses it up for a session on the calling node.
 	WebLink(ctx context.Context, in *AuthWebLinkRequest, opts ...grpc.CallOption) (*AuthLogin, error)
 	WebLogin(ctx context.Context, in *AuthWebLoginRequest, opts ...grpc.CallOption) (*AuthLogin, error)
@@ -197,6 +200,16 @@ func (c *authClient) Caller(ctx context.Context, in *AuthCallerRequest, opts ...
 	return out, nil
 }
 
+func (c *authClient) SSHCallers(ctx context.Context, in *AuthSSHRequest, opts ...grpc.CallOption) (*AuthSSHReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AuthSSHReply)
+	err := c.cc.Invoke(ctx, Auth_SSHCallers_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *authClient) WebLink(ctx context.Context, in *AuthWebLinkRequest, opts ...grpc.CallOption) (*AuthLogin, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(AuthLogin)
@@ -259,6 +272,8 @@ type AuthServer interface {
 	Seal(context.Context, *AuthSealRequest) (*AuthSealReply, error)
 	// Caller tells a full member's daemon whom a client of a foreign protocol acts as.
 	Caller(context.Context, *AuthCallerRequest) (*Principal, error)
+	// SSHCallers does the same for the clients of the SSH gateway, by their public keys.
+	SSHCallers(context.Context, *AuthSSHRequest) (*AuthSSHReply, error)
 	// WebLink records a link that signs its caller in, and WebLogin uses it up for a session on the calling node.
 	WebLink(context.Context, *AuthWebLinkRequest) (*AuthLogin, error)
 	WebLogin(context.Context, *AuthWebLoginRequest) (*AuthLogin, error)
@@ -310,6 +325,9 @@ func (UnimplementedAuthServer) Seal(context.Context, *AuthSealRequest) (*AuthSea
 }
 func (UnimplementedAuthServer) Caller(context.Context, *AuthCallerRequest) (*Principal, error) {
 	return nil, status.Error(codes.Unimplemented, "method Caller not implemented")
+}
+func (UnimplementedAuthServer) SSHCallers(context.Context, *AuthSSHRequest) (*AuthSSHReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method SSHCallers not implemented")
 }
 func (UnimplementedAuthServer) WebLink(context.Context, *AuthWebLinkRequest) (*AuthLogin, error) {
 	return nil, status.Error(codes.Unimplemented, "method WebLink not implemented")
@@ -560,6 +578,24 @@ func _Auth_Caller_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Auth_SSHCallers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AuthSSHRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AuthServer).SSHCallers(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Auth_SSHCallers_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AuthServer).SSHCallers(ctx, req.(*AuthSSHRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Auth_WebLink_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(AuthWebLinkRequest)
 	if err := dec(in); err != nil {
@@ -686,6 +722,10 @@ var Auth_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Caller",
 			Handler:    _Auth_Caller_Handler,
+		},
+		{
+			MethodName: "SSHCallers",
+			Handler:    _Auth_SSHCallers_Handler,
 		},
 		{
 			MethodName: "WebLink",

@@ -264,7 +264,8 @@ type JobsSubmitRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Spec          []byte                 `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	Name          string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"` // if set, the spec must name no other
+	Name          string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`                                         // if set, the spec must name no other
+	SshWithdrawal uint64                 `protobuf:"varint,4,opt,name=ssh_withdrawal,json=sshWithdrawal,proto3" json:"ssh_withdrawal,omitempty"` // for the job of an SSH session: AuthSSHCaller.withdrawal
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -318,6 +319,13 @@ func (x *JobsSubmitRequest) GetName() string {
 		return x.Name
 	}
 	return ""
+}
+
+func (x *JobsSubmitRequest) GetSshWithdrawal() uint64 {
+	if x != nil {
+		return x.SshWithdrawal
+	}
+	return 0
 }
 
 type JobsControlRequest struct {
@@ -2157,11 +2165,12 @@ const file_job_service_proto_rawDesc = "" +
 	"\battempts\x18\x04 \x03(\v2\x13.dc.work.v1.AttemptR\battempts\"\x12\n" +
 	"\x10LeasesRenewReply\"\x1e\n" +
 	"\bJobsText\x12\x12\n" +
-	"\x04text\x18\x01 \x01(\tR\x04text\"b\n" +
+	"\x04text\x18\x01 \x01(\tR\x04text\"\x89\x01\n" +
 	"\x11JobsSubmitRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04spec\x18\x02 \x01(\fR\x04spec\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\tR\x04name\"j\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12%\n" +
+	"\x0essh_withdrawal\x18\x04 \x01(\x04R\rsshWithdrawal\"j\n" +
 	"\x12JobsControlRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12-\n" +
 	"\acontrol\x18\x02 \x01(\v2\x13.dc.work.v1.ControlR\acontrol\"_\n" +

@@ -82,6 +82,8 @@ func (s *Attempts) checkWidening(p dc.Principal, t *driver.Task) error {
 		}
 	case p.Job != "" && v.JobID == t.Attempt.Job && v.Version == via(target).Version:
 		return nil // a task of the same spec
+	case target.InSSHSession() && p.Job != "" && !p.InSSHSession():
+		return dc.Errorf(dc.Denied, "", "", "the task is an SSH session, so no other job may enter it")
 	}
 	if t.Spec.User != "" && t.ByRoot && (p.Job != "" || v.Worker) {
 		return dc.Errorf(dc.Denied, "", "", "the task runs as the user %s, which its caller may not", t.Spec.User)
@@ -103,7 +105,7 @@ func (s *Attempts) checkWidening(p dc.Principal, t *driver.Task) error {
 			return err
 		}
 	}
-	if p.Job != "" && len(t.Spec.Secrets) > 0 { // this node does not know the caller's
+	if p.Job != "" && !p.InSSHSession() && len(t.Spec.Secrets) > 0 { // this node does not know the caller's
 		return dc.Errorf(dc.Denied, "", "", "the task has secrets, so no other job may enter it")
 	}
 	if len(t.Spec.Secrets) > 0 && policy.Subject(p) != policy.Subject(target) {

@@ -81,6 +81,12 @@ func (t *term) admitSubmission(ctx context.Context, p dc.Principal, name string,
 	d := &work.Delegation{
 		Subject: policy.Subject(p), Narrowed: v.Narrowed, Contained: !spec.Host && (rules.Enforce() || confined(p)),
 	}
+	if p.AtSSHGateway() {
+		if err := t.cfg.Formats.Check(dc.Format014); err != nil {
+			return by, nil, err
+		}
+		d.SshUser, d.Contained = v.User, true
+	}
 	if d.Parents, err = parentsOf(rules, p); err != nil {
 		return by, nil, err
 	}
@@ -100,10 +106,11 @@ func (t *term) admitSubmission(ctx context.Context, p dc.Principal, name string,
 // confined tells whether p must not get at a host: it is on a worker, or a contained task.
 func confined(p dc.Principal) bool { return via(p).Worker || p.Job != "" && !via(p).Believed }
 
-// lineage lists the jobs whose rules hold for p, the oldest first.
+// lineage lists the jobs whose rules hold for p, the oldest first. An SSH session is left out, or a spec would have
+// other rights, and replace its tasks, each time that its user logs in and submits it.
 func lineage(p dc.Principal) []string {
 	parents := via(p).Parents
-	if p.Job == "" || slices.Contains(parents, p.Job) {
+	if p.Job == "" || p.InSSHSession() || slices.Contains(parents, p.Job) {
 		return parents
 	}
 	return append(slices.Clone(parents), p.Job)
@@ -153,10 +160,16 @@ func (c *Config) checkSpec(ctx context.Context, by submitter, name string, spec 
 	if err := checkSecrets(c.Auth, by, secrets); err != nil {
 		return err
 	}
+	if by.InSSHSession() {
+		return c.CheckSessionSecrets(ctx, policy.Subject(by.Principal), secrets)
+	}
 	return c.CheckSecrets(ctx, policy.Subject(by.Principal), secrets)
 }
 
 func (c *Config) checkPriority(p dc.Principal, spec *jobspec.Spec) error {
+	if p.AtSSHGateway() { // an administrator has chosen it
+		return nil
+	}
 	if most := c.Auth.Rules().MaxPriority(p); spec.Priority > most {
 		return dc.Errorf(dc.Denied, "", "", "priority %d is above the max-priority of user %d; "+
 			"put `priority: %d` into the spec, or ask an administrator", spec.Priority, policy.Subject(p), most)
@@ -197,7 +210,7 @@ func checkSecrets(auth Authority, by submitter, names []string) error {
 		v.Narrowed, v.Only, p.Via = false, nil, &v
 	}
 	for _, name := range names {
-		if p.Job != "" && !slices.Contains(by.secrets, name) {
+		if p.Job != "" && !p.InSSHSession() && !slices.Contains(by.secrets, name) {
 			return dc.Errorf(dc.Denied, "", "", "secrets: job %s does not have the secret %s itself", p.Job, name)
 		}
 		if err := auth.Authorize(p, dc.VerbRead, policy.SecretPath(name)); err != nil {

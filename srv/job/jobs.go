@@ -59,6 +59,9 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 	if err != nil {
 		return nil, dc.Wrap(err, op, name)
 	}
+	if p.AtSSHGateway() { // a right that was withdrawn after the login was checked then ends the job
+		delegation.Withdrawal = r.SshWithdrawal
+	}
 	ref, pulled := spec.ImageRef()
 	if spec.Image != "" && !pulled {
 		if err := s.findImage(dc.WithPrincipal(ctx, here(p)), spec.Image, shut); err != nil {

@@ -58,6 +58,8 @@ type Config struct {
 	Member func(dc.NodeID) (Member, bool)
 	// CheckSecrets says why a user may not give these secrets to a job. By default there are no secrets.
 	CheckSecrets func(ctx context.Context, user uint32, names []string) error
+	// CheckSessionSecrets is CheckSecrets for an SSH session. It is required where there are such.
+	CheckSessionSecrets func(ctx context.Context, user uint32, names []string) error
 	// Logins asks the leader of meta whom the logins on a node stand for. Optional.
 	Logins func(context.Context, dc.NodeID) ([]dc.Principal, error)
 	// NewOwner finds a user who is about to be given a job. By default there are no users.

@@ -150,7 +150,7 @@ func (c *Config) withdrawalSeen(ctx context.Context, rules *policy.Rules, by sub
 	switch {
 	case by.Job != "":
 		return by.withdrawal, nil
-	case latest == 0 || v.Login == 0 || c.Logins == nil:
+	case latest == 0 || v.Login == 0 || c.Logins == nil || by.AtSSHGateway(): // for the last, see Service.read
 		return latest, nil
 	}
 	// The caller's node may not have heard of it yet, or the caller has opened the file before it.

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/sshwire"
 )
 
 // JobLifetime is how long a job's certificate lasts.
@@ -30,9 +31,14 @@ type Job struct {
 	User string // the owner's name in /dc/auth/users; empty if there is none
 	Node dc.NodeID
 	Host bool // its tasks have no sandbox, which only administrators may ask for; OU=host
+	// SSH says that the job is the SSH gateway, and that UID is the user for whom it connects; OU=ssh
+	SSH bool `json:",omitempty"`
 }
 
-const hostUnit = "host"
+const hostUnit, sshUnit = "host", "ssh"
+
+// IsSSHGateway tells whether the job is the one that takes the cluster's SSH connections.
+func (j Job) IsSSHGateway() bool { return j.Name == sshwire.GatewayJob && j.UID == 0 && j.Host }
 
 // IsIngress tells whether the job is the cluster's ingress. Others may take that name, but not with these rights.
 func (j Job) IsIngress() bool { return j.Name == IngressJob && j.UID == 0 && j.Host }
@@ -75,6 +81,8 @@ func (a *Authority) IssueJob(csrDER []byte, job Job, now time.Time) (certDER []b
 	}
 	if job.Host {
 		template.Subject.OrganizationalUnit = []string{hostUnit}
+	} else if job.SSH {
+		template.Subject.OrganizationalUnit = []string{sshUnit}
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, a.cert, csr.PublicKey, a.key)
 	return der, dc.Wrap(err, "sign certificate", job.Name)
@@ -109,6 +117,6 @@ func VerifyJob(leaf *x509.Certificate, authorities []*x509.Certificate, cluster 
 	if err := errors.Join(badUID, badID, badNode); err != nil {
 		return Job{}, fmt.Errorf("the certificate of job %s: %w", s.CommonName, err)
 	}
-	host := slices.Contains(s.OrganizationalUnit, hostUnit)
-	return Job{Name: s.CommonName, ID: id, UID: uint32(uid), User: user, Node: node, Host: host}, nil
+	host, ssh := slices.Contains(s.OrganizationalUnit, hostUnit), slices.Contains(s.OrganizationalUnit, sshUnit)
+	return Job{Name: s.CommonName, ID: id, UID: uint32(uid), User: user, Node: node, Host: host, SSH: ssh}, nil
 }

@@ -15,7 +15,7 @@ import (
 
 func init() {
 	rows := map[string]workerAccess{}
-	everyMethod(rows, closed, "dc.v1.Auth", "Change", "Caller", "WebLogin")
+	everyMethod(rows, closed, "dc.v1.Auth", "Change", "Caller", "SSHCallers", "WebLogin")
 	everyMethod(rows, asNode, "dc.v1.Auth", "Rules", "Standing", "Login", "Logout", "BeginOIDC", "FinishOIDC")
 	everyMethod(rows, asUser, "dc.v1.Auth", "Read", "WebLink")
 	everyMethod(rows, asUser, "dc.v1.Listeners", "State")

@@ -275,6 +275,7 @@ func (f *workerFiles) jobsDir() {
 	f.reservedDir(file.JobsDir)
 	f.reservedDir(".dc-s3")
 	f.reservedDir(".dc-ingress")
+	f.reservedDir(".dc-ssh")
 }
 
 func (f *workerFiles) reservedDir(reserved string) {

@@ -34,7 +34,7 @@ func init() {
 	}}
 
 	workerSuites["secrets"] = workerSuite{map[string]workerAccess{
-		dcpb.Auth_PutSecret_FullMethodName:   closed,
+		dcpb.Auth_PutSecret_FullMethodName:   asUser,
 		dcpb.Auth_Seal_FullMethodName:        closed,
 		dcpb.Auth_ListSecrets_FullMethodName: asUser,
 		dcpb.Auth_Secrets_FullMethodName:     asNode,
@@ -178,6 +178,13 @@ func checkSecrets(t *testing.T, w *workerWorld) {
 		{"for the task itself", task, secrets, ofJob, refused},
 		{"a check", w.daemon, secrets, &dcpb.AuthJobRequest{Owner: w.bob.UID, Check: []string{"secrets-bob"}}, refused},
 	})
+	// A worker's word that a caller is an SSH session, or the gateway, counts for nothing.
+	put := &dcpb.AuthPutSecretRequest{Name: "secrets-alice", Value: []byte("changed")}
+	for name, who := range map[string]dc.Principal{"a task": task, "a login": w.alice} {
+		claim := *who.Via
+		claim.SSH, who.Via = true, &claim
+		w.check(t, dc.MetaGroup, []rpcCase{{"a change by " + name, who, dcpb.Auth_PutSecret_FullMethodName, put, refused}})
+	}
 	eventually(t, "the secret to be delivered", func(context.Context) error {
 		m, err := w.call(t, w.daemon, dc.MetaGroup, secrets, ofJob)
 		if err != nil {

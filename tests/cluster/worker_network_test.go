@@ -27,6 +27,7 @@ func checkSignJob(t *testing.T, w *workerWorld) {
 	ofJob := &dcpb.AuthJobRequest{Job: task.Via.JobID, Csr: csr}
 	w.check(t, dc.MetaGroup, []rpcCase{
 		{"for another node's job", w.idle, sign, ofJob, refused},
+		{"for a user of SSH", w.daemon, sign, &dcpb.AuthJobRequest{Job: ofJob.Job, Csr: csr, Ssh: true}, refused},
 		{"for a job that does not exist", w.daemon, sign, &dcpb.AuthJobRequest{Job: 1 << 40, Csr: csr}, refused},
 		{"for the task itself", task, sign, ofJob, refused},
 		{"for its owner", w.alice, sign, ofJob, refused},

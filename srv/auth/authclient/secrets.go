@@ -84,3 +84,11 @@ func (c *Client) Seal(ctx context.Context, value []byte, unseal bool) (result []
 	})
 	return result, err
 }
+
+// CheckSessionSecrets is [Client.CheckSecrets] for a job that an SSH session submits.
+func (c *Client) CheckSessionSecrets(ctx context.Context, user uint32, names []string) error {
+	return c.Query(c.asDaemon(ctx), func(ctx context.Context, s dcpb.AuthClient, h *dcpb.Header) error {
+		_, err := s.Secrets(ctx, &dcpb.AuthJobRequest{Header: h, Owner: user, Check: names, Ssh: true})
+		return err
+	})
+}

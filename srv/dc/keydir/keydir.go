@@ -1,4 +1,4 @@
-// Package keydir keeps the keys of root's services, the S3 endpoint and the ingress, in a directory of /dc/data that
+// Package keydir keeps the keys of root's services, such as the S3 endpoint, in a directory of /dc/data that
 // nobody else can read. It works on a mount of /dc.
 package keydir
 
@@ -18,6 +18,8 @@ import (
 const (
 	// Ingress is the directory of the ingress. It is closed to workers.
 	Ingress = "data/.dc-ingress"
+	// SSH is the directory of the SSH gateway. It is closed to workers too.
+	SSH = "data/.dc-ssh"
 	// SealFile encrypts and decrypts with the cluster's key of secrets.
 	SealFile = "auth/seal"
 )

@@ -49,6 +49,12 @@ func (r *Rules) MayUseSecret(user uint32, name string, owner uint32) Decision {
 	return r.decideSecret(p, dc.VerbRead, name, owner)
 }
 
+// MayUseSecretOverSSH is [Rules.MayUseSecret] without the rights of an administrator.
+func (r *Rules) MayUseSecretOverSSH(user uint32, name string, owner uint32) Decision {
+	p := dc.Principal{UID: user, Via: &dc.Delegation{Subject: user, Login: dc.PasswordLogin, SSH: true}}
+	return r.decideSecret(p, dc.VerbRead, name, owner)
+}
+
 // MayChangeSecret judges a write or a removal likewise. The owner of a new secret is p's user.
 func (r *Rules) MayChangeSecret(p dc.Principal, name string, owner uint32) Decision {
 	return r.decideSecret(p, dc.VerbWrite, name, owner)

@@ -290,6 +290,8 @@ func (r *Rules) administers(p dc.Principal) bool {
 func (r *Rules) decideAdmin(p dc.Principal, allowed *rule) Decision {
 	v := viaOf(p)
 	switch {
+	case v.SSH:
+		return refuse("the cluster is not administered over SSH; for your own keys, see `dcctl help ssh`")
 	case v.Worker:
 		return refuse("the cluster is administered from its members, not from a worker")
 	case v.Login == dc.PasswordLogin:

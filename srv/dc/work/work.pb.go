@@ -4525,8 +4525,9 @@ type Delegation struct {
 	Subject       uint32                 `protobuf:"varint,1,opt,name=subject,proto3" json:"subject,omitempty"` // the submitter's uid for the rules of the policy
 	Parents       []string               `protobuf:"bytes,2,rep,name=parents,proto3" json:"parents,omitempty"`  // the jobs that submitted this one
 	Contained     bool                   `protobuf:"varint,3,opt,name=contained,proto3" json:"contained,omitempty"`
-	Narrowed      bool                   `protobuf:"varint,4,opt,name=narrowed,proto3" json:"narrowed,omitempty"`     // its submitter had mounts or `login --only`
-	Withdrawal    uint64                 `protobuf:"varint,5,opt,name=withdrawal,proto3" json:"withdrawal,omitempty"` // the serial of the latest withdrawal from the subject that it takes into account
+	Narrowed      bool                   `protobuf:"varint,4,opt,name=narrowed,proto3" json:"narrowed,omitempty"`             // its submitter had mounts or `login --only`
+	Withdrawal    uint64                 `protobuf:"varint,5,opt,name=withdrawal,proto3" json:"withdrawal,omitempty"`         // the serial of the latest withdrawal from the subject that it takes into account
+	SshUser       string                 `protobuf:"bytes,6,opt,name=ssh_user,json=sshUser,proto3" json:"ssh_user,omitempty"` // the user whose SSH session the job is; behind the gate of 0.14
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4594,6 +4595,13 @@ func (x *Delegation) GetWithdrawal() uint64 {
 		return x.Withdrawal
 	}
 	return 0
+}
+
+func (x *Delegation) GetSshUser() string {
+	if x != nil {
+		return x.SshUser
+	}
+	return ""
 }
 
 // Placed is a version of a job that has tasks on a node.
@@ -5593,7 +5601,7 @@ const file_work_proto_rawDesc = "" +
 	"\x06stdout\x18\x01 \x01(\fR\x06stdout\x12\x16\n" +
 	"\x06stderr\x18\x02 \x01(\fR\x06stderr\x12\x17\n" +
 	"\x04exit\x18\x03 \x01(\x05H\x00R\x04exit\x88\x01\x01B\a\n" +
-	"\x05_exit\"\x9a\x01\n" +
+	"\x05_exit\"\xb5\x01\n" +
 	"\n" +
 	"Delegation\x12\x18\n" +
 	"\asubject\x18\x01 \x01(\rR\asubject\x12\x18\n" +
@@ -5602,7 +5610,8 @@ const file_work_proto_rawDesc = "" +
 	"\bnarrowed\x18\x04 \x01(\bR\bnarrowed\x12\x1e\n" +
 	"\n" +
 	"withdrawal\x18\x05 \x01(\x04R\n" +
-	"withdrawal\"\x90\x03\n" +
+	"withdrawal\x12\x19\n" +
+	"\bssh_user\x18\x06 \x01(\tR\asshUser\"\x90\x03\n" +
 	"\x06Placed\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x10\n" +
 	"\x03job\x18\x02 \x01(\x04R\x03job\x12\x12\n" +

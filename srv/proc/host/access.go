@@ -58,9 +58,9 @@ func hides(options map[string]string, who dc.Principal) bool {
 }
 
 // seesTask reports whether the caller may see a process of a task, or with nil one that belongs to none. A caller in a
-// sandbox sees only the sandboxed tasks of its own job.
+// sandbox sees only the sandboxed tasks of its own job, or in an SSH session those of its user.
 func (c caller) seesTask(t *Task) bool {
-	return c.Job == "" || t != nil && t.Sandboxed && t.Job == c.Job && t.Owner == c.UID
+	return c.Job == "" || t != nil && t.Sandboxed && (t.Job == c.Job || c.InSSHSession()) && t.Owner == c.UID
 }
 
 // maySignal is the rule of kill(2).

@@ -39,7 +39,7 @@ func (b *set) jobsTree() tree.Tree {
 			Files:    b.volumeFiles(env),
 			Registry: jobRegistry{b.registry}, Breakpoints: b.breakpoints,
 			Auth: env.Auth, Audit: env.Audit, CheckSecrets: users.CheckSecrets, Logins: users.Logins,
-			NewOwner: users.JobOwner,
+			NewOwner: users.JobOwner, CheckSessionSecrets: users.CheckSessionSecrets,
 			Member: func(id dc.NodeID) (job.Member, bool) {
 				m, ok := env.Directory.Member(id)
 				return job.Member{

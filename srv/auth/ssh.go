@@ -1,0 +1,106 @@
+package auth
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"golang.org/x/crypto/ssh"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/account"
+	"missingos/srv/dc/policy"
+	"missingos/srv/dc/sshwire"
+	"missingos/srv/dcpb"
+	"missingos/srv/rpc"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/machine/meta"
+)
+
+// SSHCallers says whom the holders of public keys act as now. The asking member checks that they have the private ones.
+func (s *Service) SSHCallers(ctx context.Context, req *dcpb.AuthSSHRequest) (*dcpb.AuthSSHReply, error) {
+	l, err := s.leading("check SSH keys")
+	if err != nil {
+		return nil, err
+	}
+	daemon := rpc.Principal(req.Header)
+	if !daemon.Daemon() {
+		return nil, denied("only a node's daemon may check SSH keys")
+	}
+	reply := &dcpb.AuthSSHReply{Callers: make([]*dcpb.AuthSSHCaller, len(req.Logins))}
+	return reply, l.view(ctx, func(r storage.Reader) error {
+		rules, err := rulesOf(r)
+		if err != nil {
+			return err
+		}
+		users := newResolver(r, l.replica.Clock())
+		for i, login := range req.Logins {
+			if reply.Callers[i], err = users.sshCaller(rules, daemon.Node, login); err != nil {
+				reply.Callers[i] = &dcpb.AuthSSHCaller{Refusal: strings.ToValidUTF8(err.Error(), "?")}
+			}
+		}
+		return nil
+	})
+}
+
+func (r resolver) sshCaller(
+	rules *policy.Rules, node dc.NodeID, login *dcpb.AuthSSHRequest_Login,
+) (*dcpb.AuthSSHCaller, error) {
+	u, exists := meta.User(r, login.User)
+	if !exists {
+		return nil, denied("there is no user %.80s in /dc/auth/users", login.User)
+	}
+	if err := r.checkSSHKey(u, login.Key); err != nil {
+		return nil, err
+	}
+	if u.Disabled {
+		return nil, denied("user %s is disabled", u.Name)
+	}
+	who := dc.Principal{UID: u.GetUid(), GID: gidOf(u), Groups: u.Gids, Node: node, Command: "ssh"}
+	who.Via = &dc.Delegation{User: u.Name, Subject: who.UID, Login: dc.PasswordLogin, Unchecked: true, SSH: true}
+	if d := rules.Decide(who, dc.VerbExec, "svc/"+sshwire.GatewayJob, false); !d.Allow {
+		return nil, denied("%s", d.Why)
+	}
+	return &dcpb.AuthSSHCaller{
+		Principal: rpc.PrincipalHeader(who), UserId: u.Id, Withdrawal: rules.LatestWithdrawal(who.UID),
+	}, nil
+}
+
+func (r resolver) checkSSHKey(u *command.MetaUser, encoded []byte) error {
+	key, err := ssh.ParsePublicKey(encoded)
+	if err != nil {
+		return err
+	}
+	if cert, ok := key.(*ssh.Certificate); ok {
+		return account.CheckCertificate(cert, r.authorities(), u.Name, time.UnixMilli(r.now))
+	}
+	if r.checkProof(&command.MetaLogin{KeyHash: account.KeyHash(key)}, u) != nil {
+		return denied("the key is not in /dc/auth/users/%s/keys", u.Name)
+	}
+	return nil
+}
+
+// verbOfChange is the right that p needs to change a path below /dc/auth.
+func verbOfChange(p dc.Principal, path string) dc.Verb {
+	if p.AtSSHGateway() && path == "users/"+p.Via.User+"/keys" {
+		return dc.VerbWrite
+	}
+	return dc.VerbAdmin
+}
+
+// removeKey drops a user's lines with a key. If the caller wrote back the other lines, it could restore a key that an
+// administrator has removed meanwhile.
+func (st *state) removeKey(name, fingerprint string) error {
+	var kept strings.Builder
+	old := string(st.users[name].GetKeys())
+	for line := range strings.Lines(old) {
+		if keys, _ := account.ParseKeys([]byte(line)); len(keys) == 0 || ssh.FingerprintSHA256(keys[0]) != fingerprint {
+			kept.WriteString(line)
+		}
+	}
+	if kept.Len() == len(old) {
+		return dc.Errorf(dc.NotFound, "", "", "user %s has no key with the fingerprint %.80q", name, fingerprint)
+	}
+	return st.setKeys(name, kept.String())
+}
