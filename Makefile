@@ -49,7 +49,7 @@ RELEASE ?= 0.13
 RELEASE_COMMIT ?= ca9196b7
 SOURCES := cmd consensus ctl fs scheduler srv storage tests
 # Packages where goroutines meet: their tests also run under the race detector. The slowest come first.
-RACE := ./fs/... ./scheduler/... ./storage/... ./consensus/... ./srv/...
+RACE := ./fs/... ./scheduler/... ./storage/... ./consensus/... ./srv/... ./cmd/dc-ssh/...
 # Packages and tests without concurrency are left out, and those of race-long are left to `make test-long`.
 RACE_PURE := /storage/machine/|/storage/text$$|/jsonfield$$|/scheduler$$|/scheduler/jobspec$$
 RACE_LISTS := tests/tools/race-skip tests/tools/race-long
@@ -99,7 +99,7 @@ deps-mount:
 build-node:
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/...
 
-build: build-node ## bin/dcd, bin/dcctl, bin/dc-shim, bin/dc-s3 and bin/dc-ingress, static, with version and commit
+build: build-node ## dcd, dcctl, dc-shim, dc-s3, dc-ingress and dc-ssh in bin, static, with version and commit
 	$(S3_BUILD) -o '$(CURDIR)/bin/' .
 
 # The manual and the completion scripts, which are made from the help of the programs.

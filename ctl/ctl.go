@@ -75,7 +75,7 @@ func Commands() []*Command {
 		endingWithin(cleanupGrace, imageCommands()...),
 		endingSoon(volumeCommands()), volumeDiskCommands(), endingWithin(cleanupGrace, mapCommand()), s3Commands(),
 		composeCommands(),
-		ingressCommands(), slurmCommands(), kafkaCommands(), etcdCommands(),
+		ingressCommands(), sshCommands(), slurmCommands(), kafkaCommands(), etcdCommands(),
 		endingWithin(printGrace, slices.Concat(procCommands(), logCommands(), metricsCommands())...),
 		traceCommands(), endingWithin(printGrace, debugCommands()...), localCommands(),
 		[]*Command{demoCommand(), completionCommand(), versionCommand()}, helpCommands(),

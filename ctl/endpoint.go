@@ -23,7 +23,7 @@ const (
 	findProgram = "parent=$(readlink /proc/$PPID/exe) && PATH=${parent%/*}:$PATH"
 )
 
-// An endpoint is one of root's services that serve HTTP on every full member: S3 and the ingress.
+// An endpoint is one of root's services that listen on every full member: S3, the ingress and SSH.
 type endpoint struct {
 	*Env
 	root  string // the mount
@@ -143,10 +143,13 @@ func (e endpoint) urls() (*table, error) {
 		t.rows = append(t.rows, rows...)
 	}
 	if len(t.rows) == 0 {
-		return nil, fmt.Errorf("%s is not ready on any node; run `dcctl %s start`, or see `dcctl job ps %[2]s`",
-			e.title, e.job)
+		return nil, e.errNotReady()
 	}
 	return t, e.checkOwner()
+}
+
+func (e endpoint) errNotReady() error {
+	return fmt.Errorf("%s is not ready on any node; run `dcctl %s start`, or see `dcctl job ps %[2]s`", e.title, e.job)
 }
 
 func (e endpoint) checkOwner() error {

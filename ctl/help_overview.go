@@ -49,7 +49,7 @@ var helpGroups = []struct {
 	{"Endpoints for S3, Kafka and etcd", []string{"s3", "kafka", "etcd"}},
 	{"Nodes, disks, replicas and upgrades", []string{"node", "disk", "group", "upgrade"}},
 	{"Backups", []string{"backup"}},
-	{"Logins and certificates", []string{"login", "logout", "web", "cert"}},
+	{"Logins and certificates", []string{"ssh", "login", "logout", "web", "cert"}},
 	{"About dcctl", []string{"help", "version", "completion"}},
 }
 

@@ -19,7 +19,8 @@ func s3KeyCommands() []*Command {
 		{
 			Noun: "s3", Verb: "key", Args: "USER", Short: "print a user's S3 access key and its secret",
 			Long: "USER is a name in /dc/auth/users, and requests with the key have that user's rights. The command " +
-				"prints the user's newest key, and makes one if there is none. It needs root.",
+				"prints the user's newest key, and makes one if there is none. It needs root. Other users run it, " +
+				"and `s3 keys` and `s3 revoke`, for themselves as the whole command of ssh(1); see dc-ssh(7).",
 			Example: "mkdir /dc/auth/users/ada\nexport $(dcctl s3 key ada)",
 			Flags: func(fs *flag.FlagSet) any {
 				return fs.Bool("new", false, "make a further key; the others stay valid")
@@ -42,6 +43,9 @@ func s3KeyCommands() []*Command {
 }
 
 func printS3Key(_ context.Context, c s3Call) error {
+	if inSSHSession() {
+		return errOnlyAtGateway
+	}
 	if err := c.prepare(); err != nil {
 		return err
 	}
@@ -89,6 +93,9 @@ func (c s3Call) user(name string) (s3state.User, error) {
 }
 
 func listS3Keys(_ context.Context, c s3Call) error {
+	if inSSHSession() {
+		return errOnlyAtGateway
+	}
 	keys, err := c.state.Keys()
 	if err != nil {
 		return err
@@ -97,6 +104,9 @@ func listS3Keys(_ context.Context, c s3Call) error {
 }
 
 func revokeS3Keys(_ context.Context, c s3Call) error {
+	if inSSHSession() {
+		return errOnlyAtGateway
+	}
 	keys, err := c.state.Keys()
 	if err != nil {
 		return err

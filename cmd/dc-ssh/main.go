@@ -6,13 +6,15 @@ import (
 	"os"
 
 	"missingos/cmd/dc-ssh/internal/files"
+	"missingos/cmd/dc-ssh/internal/gateway"
 	"missingos/cmd/dc-ssh/internal/shell"
 )
 
 // modes are the programs that the first argument chooses from.
 var modes = map[string]func() error{
-	"sftp": files.Main,
-	"task": shell.Main,
+	"gateway": gateway.Main,
+	"sftp":    files.Main,
+	"task":    shell.Main,
 }
 
 func main() {

@@ -93,6 +93,23 @@ func (p *Process) DialInWorkDir(name string) (*net.UnixConn, error) {
 	return p.dialSocket(shim.WorkDir + "/" + name)
 }
 
+// ListenInWorkDir makes a socket in the working directory of a task without a sandbox, in place of any that an earlier
+// daemon has left. Only the task's processes and root can reach that directory, so the socket is open to all of them.
+func (p *Process) ListenInWorkDir(name string) (*net.UnixListener, error) {
+	name = shim.WorkDir + "/" + name
+	_ = os.Remove(p.path(name)) // if it stays, the next call fails
+	l, err := atSocket(p, name, net.ListenUnix)
+	if err != nil {
+		return nil, err
+	}
+	l.SetUnlinkOnClose(false)
+	if err := os.Chmod(p.path(name), 0o666); err != nil {
+		l.Close()
+		return nil, err
+	}
+	return l, nil
+}
+
 func (p *Process) dialSocket(name string) (*net.UnixConn, error) {
 	return atSocket(p, name, func(network string, at *net.UnixAddr) (*net.UnixConn, error) {
 		return net.DialUnix(network, nil, at)

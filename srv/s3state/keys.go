@@ -85,12 +85,34 @@ func (s State) User(name string) (User, error) {
 	return u, nil
 }
 
-// NewKey makes and stores a key. Its id and secret are as long as Amazon's, which some clients check.
-func (s State) NewKey(u User) (Key, error) {
-	k := Key{
+// MakeKey makes a key. Its id and secret are as long as Amazon's, which some clients check.
+func MakeKey(u User) Key {
+	return Key{
 		ID: "DC" + rand.Text()[:18], Secret: (rand.Text() + rand.Text())[:40],
 		User: u.Name, UID: u.UID, Created: time.Now().UTC(), userID: u.ID,
 	}
+}
+
+// Encode gives the content of the key's file. sealed, unless it is nil, takes the place of the secret.
+func (k Key) Encode(sealed []byte) ([]byte, error) {
+	if sealed != nil {
+		k.Secret = ""
+	}
+	text, err := json.Marshal(storedKey{Key: k, UserID: k.userID, Sealed: sealed})
+	return append(text, '\n'), err
+}
+
+// DecodeKey reads what [Key.Encode] has made for a key with that id.
+func DecodeKey(id string, text []byte) (_ Key, sealed []byte, ok bool) {
+	var k storedKey
+	ok = json.Unmarshal(text, &k) == nil && k.ID == id && (k.Secret != "" || k.Sealed != nil)
+	k.userID = k.UserID
+	return k.Key, k.Sealed, ok
+}
+
+// NewKey makes and stores a key.
+func (s State) NewKey(u User) (Key, error) {
+	k := MakeKey(u)
 	// While the authority is in the clear, the endpoint that runs may be one of release 0.12.
 	plain, err := s.authorityIsPlain()
 	if err == nil {
@@ -103,18 +125,17 @@ func (s State) NewKey(u User) (Key, error) {
 }
 
 func (s State) storeKey(k Key, seal bool, publish func(from, to string) error) (err error) {
-	stored := storedKey{Key: k, UserID: k.userID}
+	var sealed []byte
 	if seal {
-		if stored.Sealed, err = s.dir().Seal([]byte(k.Secret)); err != nil {
+		if sealed, err = s.dir().Seal([]byte(k.Secret)); err != nil {
 			return err
 		}
-		stored.Secret = ""
 	}
-	text, err := json.Marshal(stored)
+	text, err := k.Encode(sealed)
 	if err != nil {
 		return err
 	}
-	return s.dir().Write(s.Path(keysDir, k.ID), append(text, '\n'), 0o600, publish)
+	return s.dir().Write(s.Path(keysDir, k.ID), text, 0o600, publish)
 }
 
 // Key reads a key with its secret. The error is fs.ErrNotExist if there is none with that id, which may be any text.
@@ -133,10 +154,10 @@ func (s State) storedKey(id string) (k storedKey, _ error) {
 		return k, fs.ErrNotExist
 	}
 	text, err := s.dir().Read(keysDir, id)
-	if err == nil && (json.Unmarshal(text, &k) != nil || k.ID != id || k.Secret == "" && k.Sealed == nil) {
+	var ok bool
+	if k.Key, k.Sealed, ok = DecodeKey(id, text); err == nil && !ok {
 		err = fmt.Errorf("%s is damaged; remove it", s.Path(keysDir, id))
 	}
-	k.userID = k.UserID
 	return k, err
 }
 

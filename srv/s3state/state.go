@@ -16,6 +16,8 @@ const (
 	PublicAuthority = "data/s3/.ca.pem"
 	// Dir holds the state. It is closed to workers.
 	Dir = "data/.dc-s3"
+	// KeyFiles has a file for each key, named by its id.
+	KeyFiles = Dir + "/" + keysDir
 )
 
 // Directories of the state.

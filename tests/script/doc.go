@@ -14,7 +14,7 @@
 // A script must stop the daemons that it starts itself. Besides the commands of testscript, it has these:
 //
 //	need PROGRAM...  skips the script if a program or an absolute path is missing, or fails it in CI; dc-s3,
-//	                 dc-ingress and the lockers are built
+//	                 dc-ingress, dc-ssh and the lockers are built
 //	fast             uses programs whose timeouts are half as long (binaries.Fast)
 //	takes DURATION   says roughly how long a slow script takes; the slowest start first
 //	session FILE     plays a session; the first one starts the cluster, so the other commands come before it

@@ -96,6 +96,7 @@ var builders = map[string][]string{
 	"clocker":  {"gcc", "-o", "FILE", "testdata/lib/locker.c"},
 
 	"dc-ingress":   {"go", "build", "-ldflags=-s -w", "-o", "FILE", "../../cmd/dc-ingress"},
+	"dc-ssh":       {"go", "build", "-ldflags=-s -w", "-o", "FILE", "../../cmd/dc-ssh"},
 	"testregistry": {"go", "build", "-ldflags=-s -w", "-o", "FILE", "../internal/registry/testregistry"},
 }
 

@@ -90,7 +90,8 @@ func decline(c *net.TCPConn, secure *tls.Conn, s status, why error) {
 // judge says why a job may not connect to one of Ports.
 func (p *proxy) judge(own, peer pki.Job, port int) error {
 	routed := peer.IsIngress() && slices.Contains(p.Ingress, port)
-	named := routed || p.acceptsOneOff(own, peer) || slices.ContainsFunc(p.accepted(), func(item string) bool {
+	implied := routed || peer.SSH && peer.UID == own.UID || p.acceptsOneOff(own, peer)
+	named := implied || slices.ContainsFunc(p.accepted(), func(item string) bool {
 		owner, name := SplitOwner(item)
 		return name == peer.Name && (owner == "" && peer.UID == own.UID || peer.OwnedBy(owner))
 	})

@@ -83,13 +83,17 @@ func NewClient(c *Credential) (*Client, error) {
 
 // Handshake returns when the proxy at the other end of c has shown that it is the job's, and has reached its task.
 func (client *Client) Handshake(c net.Conn, job uint64, timeout time.Duration) (net.Conn, error) {
-	secure := tls.Client(transport{c}, client.id.config(func(peer pki.Job) error {
+	secure := client.secure(c, job)
+	_ = c.SetDeadline(time.Now().Add(timeout))
+	defer c.SetDeadline(time.Time{})
+	return secure, readStatus(secure)
+}
+
+func (client *Client) secure(c net.Conn, job uint64) *tls.Conn {
+	return tls.Client(transport{c}, client.id.config(func(peer pki.Job) error {
 		if peer.ID != job {
 			return fmt.Errorf("job %s answers there", peer.Name)
 		}
 		return nil
 	}))
-	_ = c.SetDeadline(time.Now().Add(timeout))
-	defer c.SetDeadline(time.Time{})
-	return secure, readStatus(secure)
 }

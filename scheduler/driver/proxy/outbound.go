@@ -218,18 +218,22 @@ func (p *proxy) reach(s *service, e Endpoint, port int) (_ leg, err error) {
 		return nil
 	}))
 	_ = c.SetDeadline(time.Now().Add(handshakeTimeout))
-	if e.PortName == jobspec.AllPorts {
-		err = binary.Write(secure, binary.BigEndian, uint16(port))
-	}
-	if err == nil {
-		err = readStatus(secure)
-	}
-	if err != nil {
+	if err := requestPort(secure, e, port); err != nil {
 		c.Close()
 		return leg{}, err
 	}
 	_ = c.SetDeadline(time.Time{})
 	return leg{secure, c}, nil
+}
+
+// requestPort returns when the proxy at the other end has reached that port of its task.
+func requestPort(secure *tls.Conn, e Endpoint, port int) error {
+	if e.PortName == jobspec.AllPorts {
+		if err := binary.Write(secure, binary.BigEndian, uint16(port)); err != nil {
+			return err
+		}
+	}
+	return readStatus(secure)
 }
 
 func readStatus(secure *tls.Conn) error {

@@ -113,6 +113,7 @@ func Trees(settings Settings, core Core) []tree.Tree {
 		b.procTree(),
 		b.logTree(),
 		b.networkTree(),
+		b.sshTree(),
 		b.metricsTree(),
 		b.traceTree(),
 		b.debugTree(),

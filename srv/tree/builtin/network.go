@@ -55,18 +55,19 @@ func isPlaced(ctx context.Context, standing guard.Standing, claim proxy.Placemen
 }
 
 func (b *set) watchEndpoints(ctx context.Context, name string, tell func([]proxy.Endpoint)) {
-	b.services.Subscribe(ctx, name, func(s *dcpb.SvcService) {
-		var all []proxy.Endpoint
-		endpoints := s.Endpoints
-		if len(endpoints) == 0 {
-			endpoints = s.Unready
-		}
-		for _, e := range endpoints {
-			all = append(all, proxy.Endpoint{
-				Address: e.Address, PortName: e.PortName, Port: int(e.ServicePort), Private: e.Private,
-				Published: e.Published,
-			})
-		}
-		tell(all)
-	})
+	b.services.Subscribe(ctx, name, func(s *dcpb.SvcService) { tell(peerEndpoints(s)) })
+}
+
+func peerEndpoints(s *dcpb.SvcService) (all []proxy.Endpoint) {
+	endpoints := s.Endpoints
+	if len(endpoints) == 0 {
+		endpoints = s.Unready
+	}
+	for _, e := range endpoints {
+		all = append(all, proxy.Endpoint{
+			Address: e.Address, PortName: e.PortName, Port: int(e.ServicePort), Private: e.Private,
+			Published: e.Published,
+		})
+	}
+	return all
 }

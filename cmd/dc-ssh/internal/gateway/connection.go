@@ -1,0 +1,96 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"golang.org/x/crypto/ssh"
+
+	"missingos/srv/dc/sshwire"
+)
+
+var errDisconnected = errors.New("the client has disconnected")
+
+// A connection is one whose client has logged in.
+type connection struct {
+	*login
+	// The end of ctx cuts the client off from its task at once. Its cause is shown to the user and audited.
+	ctx     context.Context
+	end     context.CancelCauseFunc
+	task    task
+	helpers sync.WaitGroup // the goroutines that end with ctx and the client
+}
+
+func newConnection(ctx context.Context, l *login) *connection {
+	c := &connection{login: l, task: task{waiting: make(chan struct{}), ready: make(chan struct{})}}
+	c.ctx, c.end = context.WithCancelCause(ctx)
+	return c
+}
+
+// serve returns when the client has gone or was cut off. In either case the channels first get drainTimeout to pass on
+// what they have.
+func (c *connection) serve(client ssh.Conn, offers <-chan ssh.NewChannel, requests <-chan *ssh.Request) {
+	defer c.follow(c)()
+	c.helpers.Go(func() { ssh.DiscardRequests(requests) }) // this refuses ssh -R
+	var channels sync.WaitGroup
+	for offer := c.next(offers); offer != nil; offer = c.next(offers) {
+		c.open(offer, &channels)
+	}
+	c.helpers.Go(func() {
+		for offer := range offers {
+			_ = offer.Reject(ssh.Prohibited, "the connection is ending")
+		}
+	})
+	cutOff := time.AfterFunc(drainTimeout, func() {
+		c.end(errDisconnected)
+		client.Close()
+	})
+	defer cutOff.Stop()
+	channels.Wait()
+	c.task.closeInput()
+	// A client that finds its connection closed drops what it has not printed yet, so it may leave by itself.
+	_ = client.Wait()
+}
+
+// next returns nil when there will be no further channel.
+func (c *connection) next(offers <-chan ssh.NewChannel) ssh.NewChannel {
+	select {
+	case offer := <-offers:
+		return offer
+	case <-c.ctx.Done():
+		return nil
+	}
+}
+
+func (c *connection) open(offer ssh.NewChannel, channels *sync.WaitGroup) {
+	serve := map[string]func(ssh.NewChannel){"session": c.serveSession, "direct-tcpip": c.forward}[offer.ChannelType()]
+	switch user := c.request.Login.User; {
+	case serve == nil:
+		_ = offer.Reject(ssh.UnknownChannelType, "only sessions and TCP connections to services are supported")
+	case !c.userChannels.take(user, maxUserChannels):
+		_ = offer.Reject(ssh.ResourceShortage,
+			fmt.Sprintf("%s has %d channels on this member, which is the limit", user, maxUserChannels))
+	default:
+		channels.Go(func() {
+			defer c.userChannels.release(user)
+			serve(offer)
+		})
+	}
+}
+
+// finish has the daemon audit the logout and remove the job.
+func (c *connection) finish() {
+	c.end(errDisconnected)
+	c.conn.Close()
+	c.helpers.Wait()
+	r := c.request
+	r.End = &sshwire.End{
+		Session: c.task.session, Linked: c.task.client != nil, UID: c.uid, Reason: context.Cause(c.ctx).Error(),
+	}
+	if _, err := ask[struct{}](context.Background(), c.server, r); err != nil {
+		c.log.Warn("cannot end a session", "user", r.Login.User, "session", r.End.Session, "err", err)
+	}
+}

@@ -1,0 +1,244 @@
+package gateway
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/crypto/ssh"
+
+	"missingos/cmd/dc-ssh/internal/link"
+	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
+)
+
+const (
+	// failedStatus is what ssh(1) exits with for errors of its own.
+	failedStatus = 255
+	interruptKey = 3 // Ctrl-C
+	// typeAhead is how many reads from a terminal are kept while its task starts.
+	typeAhead = 256
+)
+
+// A session is one channel that runs a command.
+type session struct {
+	*connection
+	client   ssh.Channel
+	requests <-chan *ssh.Request
+	terminal bool
+
+	// queued are the requests that came before the task, and have been answered. The gateway must see the command before
+	// it knows whether a task is needed, and clients wait for the answers before they send that.
+	queued      []*ssh.Request
+	queuedBytes int
+}
+
+func (c *connection) serveSession(offer ssh.NewChannel) {
+	s := &session{connection: c}
+	var err error
+	if s.client, s.requests, err = offer.Accept(); err != nil {
+		return
+	}
+	defer s.client.Close()
+	defer c.helpers.Go(func() { ssh.DiscardRequests(s.requests) }) // or they would hold up all channels
+	for r := s.nextRequest(); r != nil; r = s.nextRequest() {
+		var argument struct{ Text string }
+		switch _ = ssh.Unmarshal(r.Payload, &argument); {
+		case r.Type == "exec" && s.runOwn(r, argument.Text):
+			return
+		case r.Type == "exec" || r.Type == "shell" || r.Type == "subsystem" && argument.Text == "sftp":
+			_ = r.Reply(true, nil) // a client prints no message that comes with a refusal
+			s.queued = append(s.queued, r)
+			if err := s.run(); err != nil {
+				s.tell(err.Error())
+				s.exit(failedStatus)
+			}
+			return
+		case r.Type == "pty-req" && !s.terminal && c.permits("permit-pty"):
+			s.terminal = s.queue(r)
+		case r.Type == "env" || r.Type == "window-change":
+			s.queue(r)
+		default: // the forwarding of an agent or of X11 would give them to a worker
+			_ = r.Reply(false, nil)
+		}
+	}
+}
+
+func (s *session) nextRequest() *ssh.Request {
+	select {
+	case r := <-s.requests:
+		return r
+	case <-s.ctx.Done():
+		return nil
+	}
+}
+
+func (s *session) queue(r *ssh.Request) (ok bool) {
+	s.queuedBytes += len(r.Type) + len(r.Payload)
+	if ok = s.queuedBytes <= maxSetupBytes; ok {
+		s.queued = append(s.queued, r)
+	}
+	_ = r.Reply(ok, nil)
+	return ok
+}
+
+// isControl tells whether a request is one for a command that runs.
+func isControl(r *ssh.Request) bool {
+	return r.Type == "window-change" || r.Type == "signal" || r.Type == "break" || r.Type == "eow@openssh.com"
+}
+
+// run has the task run the command. It returns nil if the client has had the exit status, or has left.
+func (s *session) run() error {
+	ctx, cancel := context.WithCancelCause(s.ctx)
+	defer cancel(nil)
+	input := link.Input(s.client)
+	if s.terminal {
+		input = s.readTerminal(ctx, cancel)
+	}
+	if err := s.awaitTask(ctx); err != nil {
+		return err
+	}
+	command, news, err := s.task.client.OpenChannel("session", nil)
+	if err != nil {
+		return err
+	}
+	defer command.Close()
+	exit := make(chan *ssh.Request, 1)
+	s.helpers.Go(func() { exit <- awaitExit(news) })
+	for _, r := range s.queued {
+		needed := r.Type != "env" && !isControl(r)
+		if ok, _ := command.SendRequest(r.Type, needed, r.Payload); needed && !ok {
+			return fmt.Errorf("the session's task has not taken the request %s", r.Type)
+		}
+	}
+	return s.relay(command, input, exit)
+}
+
+func (s *session) awaitTask(ctx context.Context) error {
+	s.needTask()
+	for waiting := s.task.waiting; !chans.Closed(s.task.ready); {
+		select {
+		case <-s.task.ready:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-waiting:
+			waiting = nil
+			s.tell("waiting for a node: " + s.task.why)
+		case r, open := <-s.requests:
+			if !open {
+				return errDisconnected
+			} else if isControl(r) {
+				s.queue(r)
+			} else {
+				_ = r.Reply(false, nil)
+			}
+		}
+	}
+	return nil
+}
+
+// readTerminal gives the client's input. Its terminal is raw, so while the task waits for a node, Ctrl-C is only a byte
+// in there.
+func (s *session) readTerminal(ctx context.Context, cancel context.CancelCauseFunc) io.Reader {
+	typed := make(chan []byte, typeAhead)
+	s.helpers.Go(func() {
+		defer close(typed)
+		buf := make([]byte, 4*dc.KiB)
+		for n, err := s.client.Read(buf); err == nil; n, err = s.client.Read(buf) {
+			if bytes.IndexByte(buf[:n], interruptKey) >= 0 && !chans.Closed(s.task.ready) {
+				cancel(errors.New("interrupted"))
+			}
+			select {
+			case typed <- bytes.Clone(buf[:n]):
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
+	return &chunkReader{chunks: typed}
+}
+
+type chunkReader struct {
+	chunks <-chan []byte
+	rest   []byte
+}
+
+func (r *chunkReader) Read(b []byte) (int, error) {
+	if len(r.rest) == 0 {
+		var open bool
+		if r.rest, open = <-r.chunks; !open {
+			return 0, io.EOF
+		}
+	}
+	n := copy(b, r.rest)
+	r.rest = r.rest[n:]
+	return n, nil
+}
+
+// awaitExit returns when the task has closed the channel, with the request that says how the command has ended, or nil.
+func awaitExit(news <-chan *ssh.Request) (exit *ssh.Request) {
+	for r := range news {
+		if _ = r.Reply(false, nil); r.Type == "exit-status" || r.Type == "exit-signal" {
+			exit = r
+		}
+	}
+	return exit
+}
+
+// relay passes everything on until the task has closed the command's channel.
+func (s *session) relay(command ssh.Channel, input io.Reader, exit <-chan *ssh.Request) error {
+	fed := make(chan struct{})
+	s.helpers.Go(func() {
+		defer close(fed)
+		_, _ = io.Copy(command, input)
+		_ = command.CloseWrite()
+	})
+	s.helpers.Go(func() {
+		for r := range s.requests {
+			ok := isControl(r)
+			if ok {
+				ok, _ = command.SendRequest(r.Type, r.WantReply, r.Payload)
+			}
+			_ = r.Reply(ok, nil)
+		}
+		select {
+		case <-fed:
+		case <-time.After(drainTimeout):
+		}
+		command.Close()
+	})
+	var stderr sync.WaitGroup
+	stderr.Go(func() { _, _ = io.Copy(s.client.Stderr(), link.Input(command.Stderr())) })
+	_, _ = io.Copy(s.client, link.Input(command))
+	stderr.Wait()
+	// The output also ends when the link does. The client must then get neither an end of file nor a status of success.
+	if _, _, err := s.task.client.SendRequest("keepalive@openssh.com", true, nil); err != nil {
+		s.end(errTaskEnded)
+		return context.Cause(s.ctx)
+	}
+	_ = s.client.CloseWrite()
+	if r := <-exit; r != nil {
+		_, _ = s.client.SendRequest(r.Type, false, r.Payload)
+	}
+	return nil
+}
+
+// tell prints a line on the client's standard error.
+func (s *session) tell(line string) { s.print(s.client.Stderr(), "dc-ssh: "+line+"\n") }
+
+func (s *session) print(to io.Writer, text string) {
+	if s.terminal {
+		text = strings.ReplaceAll(text, "\n", "\r\n")
+	}
+	_, _ = io.WriteString(to, text)
+}
+
+func (s *session) exit(status uint32) {
+	_ = s.client.CloseWrite()
+	_, _ = s.client.SendRequest("exit-status", false, ssh.Marshal(struct{ Status uint32 }{status}))
+}

@@ -1,0 +1,178 @@
+package ctl
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+
+	"missingos/scheduler/jobspec"
+	"missingos/srv/dc"
+	"missingos/srv/dc/sshwire"
+)
+
+const sshSpec = `name: ssh
+type: system
+host: true
+constraints: [role != worker]
+cpu: 0.1
+memory: 1G
+grace: 15s
+ports: {ssh: %d}
+health: {tcp: ssh, interval: 2s, timeout: 5s}
+update: {healthy: 1s}
+env: {%s: %q}
+script: |
+  #!/bin/sh
+  %s
+  exec dc-ssh gateway
+`
+
+var errOnlyAtGateway = errors.New("run this from your own machine as the whole command of ssh, as in " +
+	"`ssh CLUSTER dcctl ssh keys`; no session's node may see or change keys")
+
+func inSSHSession() bool { return os.Getenv(sshwire.SessionVariable) != "" }
+
+type sshOptions struct {
+	port int
+	sshwire.Settings
+}
+
+func sshCommands() []*Command {
+	run := func(verb func(context.Context, endpoint, any) error) func(context.Context, *Env, any, []string) error {
+		return endpointRun(sshwire.GatewayJob, "the SSH gateway", 0,
+			func(ctx context.Context, e endpoint, opts any, _ []string) error { return verb(ctx, e, opts) })
+	}
+	// The gateway runs these itself, so dcctl sees only a wrong use.
+	atGateway := func(arguments int) func(context.Context, *Env, any, []string) error {
+		return func(_ context.Context, _ *Env, _ any, args []string) error {
+			if len(args) != arguments {
+				return usagef("wrong number of arguments")
+			}
+			return errOnlyAtGateway
+		}
+	}
+	const whole = "It works only as the whole command of ssh(1), and not in a shell. See dc-ssh(7)."
+	return []*Command{
+		{
+			Noun: "ssh", Verb: "start", Short: "let users log in by SSH, on every full member",
+			Long: "A user logs in with a key of /dc/auth/users/NAME/keys or a certificate, and gets a shell in a task. " +
+				"The command waits until the gateways are ready, and prints their addresses. Run it again to change " +
+				"the flags, which ends all sessions. It needs root, in mode enforce with an administrator's login. " +
+				"See dc-ssh(7).",
+			Example: "dcctl ssh start\nssh -p 2222 ada@node1",
+			Flags:   sshFlags, Run: run(startSSH),
+		},
+		{
+			Noun: "ssh", Verb: "stop", Short: "end all SSH sessions and take no more; the host key stays",
+			Long: "With plain tools: echo stop > /dc/jobs/ssh/ctl", Example: "dcctl ssh stop",
+			Run: run(func(_ context.Context, e endpoint, _ any) error { return e.stop() }),
+		},
+		{
+			Noun: "ssh", Verb: "status", Short: "list the addresses at which users log in",
+			Long:    "It fails if no gateway is ready.\nWith plain tools: cat /dc/svc/ssh",
+			Example: "dcctl ssh status", Run: run(printSSHStatus),
+		},
+		{
+			Noun: "ssh", Verb: "hostkey", Short: "print the cluster's public host key",
+			Long:    "All members have the same key.\nWith plain tools: cat /dc/" + publicHostKey,
+			Example: `echo "[node1]:2222 $(dcctl ssh hostkey)" > known_hosts`, Run: run(printHostKey),
+		},
+		{
+			Noun: "ssh", Verb: "keys", Short: "list your own SSH keys", Long: whole,
+			Example: "ssh cluster dcctl ssh keys", Run: atGateway(0),
+		},
+		{
+			Noun: "ssh", Verb: "add-key", Short: "add the public keys on standard input to your own", Long: whole,
+			Example: "ssh cluster dcctl ssh add-key < ci.pub", Run: atGateway(0),
+		},
+		{
+			Noun: "ssh", Verb: "remove-key", Args: "FINGERPRINT", Long: whole,
+			Short:   "remove one of your own SSH keys, and end its sessions",
+			Example: "ssh cluster dcctl ssh remove-key $(ssh-keygen -lf ci.pub | cut -d' ' -f2)", Run: atGateway(1),
+		},
+	}
+}
+
+func sshFlags(fs *flag.FlagSet) any {
+	o := new(sshOptions)
+	fs.IntVar(&o.port, "port", 2222, "the `port` on each member; with 0 each picks a free one")
+	fs.BoolVar(&o.AllowRoot, "allow-root", false, "let the user with uid 0 log in")
+	fs.StringVar(&o.CPU, "cpu", "0.05", "the `cores` that a session reserves")
+	fs.StringVar(&o.Memory, "memory", "512M", "the `size` of the memory that a session reserves and may use")
+	fs.Func("priority", "the `priority` of sessions; above 50 they preempt ordinary jobs", func(text string) error {
+		n, err := strconv.Atoi(text)
+		o.Priority = &n
+		return err
+	})
+	fs.Func("constraint", "a `condition` for the nodes of sessions, in place of the choice of workers; may be repeated",
+		func(text string) error {
+			o.Constraints = append(o.Constraints, text)
+			return nil
+		})
+	return o
+}
+
+func startSSH(ctx context.Context, e endpoint, opts any) error {
+	o := opts.(*sshOptions)
+	switch {
+	case o.port < 0 || o.port >= dc.FirstDynamicPort:
+		return usagef("--port must be between 0 and %d", dc.FirstDynamicPort-1)
+	case os.Geteuid() != 0:
+		return errors.New("only root can start the SSH gateway")
+	case e.isBefore014(ctx): // an older member would show the host key to workers
+		return needsFormat014("the SSH gateway")
+	}
+	session, err := o.SessionSpec("session", nil)
+	if err == nil {
+		_, _, err = jobspec.Accept(session)
+	}
+	if err != nil {
+		return usagef("the flags give no valid spec for a session: %v", err)
+	}
+	settings, err := json.Marshal(o.Settings)
+	if err != nil {
+		return err
+	}
+	spec := fmt.Sprintf(sshSpec, o.port, sshwire.SettingsVariable, settings, findProgram)
+	if err := e.plan(ctx, []byte(spec)); err != nil { // this checks the caller's rights, and who has the name
+		return err
+	}
+	if err := e.checkPort("port", o.port); err != nil {
+		return err
+	}
+	if err := prepareSSH(e); err != nil {
+		return err
+	}
+	if err := e.start(ctx, spec); err != nil {
+		return err
+	}
+	return printSSHStatus(ctx, e, nil)
+}
+
+func printSSHStatus(_ context.Context, e endpoint, _ any) error {
+	rows, err := e.listed("ssh", "ssh")
+	if err != nil {
+		return err
+	} else if len(rows) == 0 {
+		return e.errNotReady()
+	} else if err := e.checkOwner(); err != nil {
+		return err
+	}
+	var status struct {
+		Endpoints []string `json:"endpoints"`
+		Nodes     []string `json:"nodes"`
+	}
+	for _, row := range rows {
+		row[1] = strings.TrimPrefix(row[1], "ssh://")
+		status.Nodes, status.Endpoints = append(status.Nodes, row[0]), append(status.Endpoints, row[1])
+	}
+	if e.JSON {
+		return json.NewEncoder(e.Stdout).Encode(status)
+	}
+	return (&table{columns: []string{"node", "endpoint"}, rows: rows}).print(e.Stdout, false)
+}

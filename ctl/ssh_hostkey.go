@@ -1,0 +1,109 @@
+package ctl
+
+import (
+	"context"
+	"crypto/ed25519"
+	"encoding/json"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"strings"
+
+	"golang.org/x/crypto/ssh"
+
+	"missingos/srv/dc/keydir"
+	"missingos/srv/dc/sshwire"
+)
+
+// Paths below the mount.
+const (
+	homesDir = "data/" + sshwire.Homes
+	// publicHostKey is the copy that all users can read. No user's name begins with a dot.
+	publicHostKey = homesDir + "/.hostkey.pub"
+)
+
+// prepareSSH makes the directory of the homes and the host key, unless they exist.
+func prepareSSH(e endpoint) error {
+	if err := createHomes(e.path(homesDir)); err != nil {
+		return err
+	}
+	dir := keydir.Dir{Mount: e.root, Name: keydir.SSH}
+	if err := dir.Create(); err != nil {
+		return err
+	}
+	key, err := readHostKey(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		if err = createHostKey(dir); err == nil || errors.Is(err, fs.ErrExist) {
+			key, err = readHostKey(dir)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if old, _ := os.ReadFile(e.path(publicHostKey)); string(old) == string(ssh.MarshalAuthorizedKey(key)) {
+		return nil
+	}
+	return dir.Write(e.path(publicHostKey), ssh.MarshalAuthorizedKey(key), 0o644, os.Rename)
+}
+
+func createHomes(path string) error {
+	if err := os.Mkdir(path, 0o755); err == nil {
+		return os.Chmod(path, 0o755)
+	} else if !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	mode, err := keydir.OwnDirectory(path)
+	if err == nil && (mode&0o022 != 0 || mode&0o011 == 0) {
+		err = fmt.Errorf("users must be able to enter %s, and not to write it; run `chmod 755` on it", path)
+	}
+	return err
+}
+
+// createHostKey does not seal the key, since a restore from a backup without --encrypt-to would then lose it.
+func createHostKey(dir keydir.Dir) error {
+	_, key, err := ed25519.GenerateKey(nil)
+	if err != nil {
+		return err
+	}
+	block, err := ssh.MarshalPrivateKey(key, "")
+	if err != nil {
+		return err
+	}
+	return dir.Write(dir.Path(sshwire.HostKeyFile), pem.EncodeToMemory(block), 0o600, os.Link)
+}
+
+func readHostKey(dir keydir.Dir) (ssh.PublicKey, error) {
+	text, err := dir.Read(sshwire.HostKeyFile)
+	if err != nil {
+		return nil, err
+	}
+	signer, err := ssh.ParsePrivateKey(text)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", dir.Path(sshwire.HostKeyFile), err)
+	}
+	return signer.PublicKey(), nil
+}
+
+// printHostKey prefers the key itself to the public copy, which a job of root on a worker could replace.
+func printHostKey(_ context.Context, e endpoint, _ any) error {
+	key, err := readHostKey(keydir.Dir{Mount: e.root, Name: keydir.SSH})
+	if os.Geteuid() != 0 || err != nil && !errors.Is(err, fs.ErrNotExist) {
+		var text []byte
+		if text, err = os.ReadFile(e.path(publicHostKey)); err == nil {
+			key, _, _, _, err = ssh.ParseAuthorizedKey(text)
+		}
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		return errors.New("there is no host key yet; run `dcctl ssh start`")
+	} else if err != nil {
+		return err
+	}
+	line := strings.TrimSpace(string(ssh.MarshalAuthorizedKey(key)))
+	if e.JSON {
+		return json.NewEncoder(e.Stdout).Encode(map[string]string{"key": line, "fingerprint": ssh.FingerprintSHA256(key)})
+	}
+	_, err = fmt.Fprintln(e.Stdout, line)
+	return err
+}

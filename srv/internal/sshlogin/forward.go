@@ -1,0 +1,77 @@
+package sshlogin
+
+import (
+	"context"
+	"crypto/ed25519"
+	"math/rand/v2"
+	"net"
+	"regexp"
+	"slices"
+	"strings"
+
+	"missingos/scheduler/driver/proxy"
+	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+	"missingos/srv/pki"
+)
+
+// maxAttempts is how many tasks of a service one forwarded connection tries.
+const maxAttempts = 3
+
+var serviceName = regexp.MustCompile(`^[a-z0-9_][a-z0-9._-]{0,62}$`)
+
+// forward finds a service that the user may see. A private one decides itself whether it accepts the user.
+func (c call) forward(ctx context.Context) (*proxy.Forwarding, error) {
+	u, err := c.user(ctx)
+	if err != nil {
+		return nil, err
+	}
+	name := strings.TrimSuffix(strings.TrimSuffix(strings.ToLower(c.Forward.Host), "."), ".svc.dc")
+	unknown := denied("%.80q is no service in /dc/svc, and nothing else can be reached", c.Forward.Host)
+	if !serviceName.MatchString(name) || name == "localhost" || net.ParseIP(name) != nil { // a job can have such a name
+		return nil, unknown
+	}
+	if err := c.Env.Authorize(u.Principal, dc.VerbRead, "svc/"+name); err != nil {
+		return nil, err
+	}
+	service, all, err := c.Service(ctx, name)
+	if err != nil {
+		return nil, err
+	} else if service.Gone {
+		return nil, unknown
+	}
+	endpoints := proxy.EndpointsOf(all, c.Forward.Port)
+	if len(endpoints) == 0 {
+		return nil, denied("the service %s has no ready task with port %d", name, c.Forward.Port)
+	}
+	f := &proxy.Forwarding{Job: service.Job, Port: c.Forward.Port}
+	for _, at := range rand.Perm(len(endpoints))[:min(len(endpoints), maxAttempts)] {
+		e := endpoints[at]
+		if e.Published != "" && service.Uid != u.UID { // it is open to everybody there
+			e.Address, e.Private = e.Published, false
+		}
+		f.Endpoints = append(f.Endpoints, e)
+	}
+	if slices.ContainsFunc(f.Endpoints, func(e proxy.Endpoint) bool { return e.Private }) {
+		f.Credential, err = c.credential(ctx, u)
+	}
+	return f, err
+}
+
+// credential gets a certificate that says for whom the gateway connects.
+func (c call) credential(ctx context.Context, u user) (*proxy.Credential, error) {
+	_, key, err := ed25519.GenerateKey(nil)
+	if err != nil {
+		return nil, err
+	}
+	csr, err := pki.NewRequest(key)
+	if err != nil {
+		return nil, err
+	}
+	made := &proxy.Credential{Seed: key.Seed(), ClockOffset: c.Env.ClockOffset()}
+	return made, c.Users.Query(ctx, func(ctx context.Context, s dcpb.AuthClient, h *dcpb.Header) error {
+		reply, err := s.SignJob(ctx, &dcpb.AuthJobRequest{Header: h, Job: c.gateway, Csr: csr, Ssh: true, Owner: u.UID})
+		made.Certificate, made.Authorities = reply.GetCertificate(), reply.GetAuthorities()
+		return err
+	})
+}
