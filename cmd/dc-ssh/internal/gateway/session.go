@@ -89,7 +89,7 @@ func (s *session) queue(r *ssh.Request) (ok bool) {
 
 // isControl tells whether a request is one for a command that runs.
 func isControl(r *ssh.Request) bool {
-	return r.Type == "window-change" || r.Type == "signal" || r.Type == "break" || r.Type == "eow@openssh.com"
+	return r.Type == "window-change" || r.Type == "signal" || r.Type == "break" || r.Type == link.EndOfWrite
 }
 
 // run has the task run the command. It returns nil if the client has had the exit status, or has left.
@@ -109,7 +109,7 @@ func (s *session) run() error {
 	}
 	defer command.Close()
 	exit := make(chan *ssh.Request, 1)
-	s.helpers.Go(func() { exit <- awaitExit(news) })
+	s.helpers.Go(func() { exit <- s.awaitExit(news) })
 	for _, r := range s.queued {
 		needed := r.Type != "env" && !isControl(r)
 		if ok, _ := command.SendRequest(r.Type, needed, r.Payload); needed && !ok {
@@ -181,10 +181,14 @@ func (r *chunkReader) Read(b []byte) (int, error) {
 }
 
 // awaitExit returns when the task has closed the channel, with the request that says how the command has ended, or nil.
-func awaitExit(news <-chan *ssh.Request) (exit *ssh.Request) {
+func (s *session) awaitExit(news <-chan *ssh.Request) (exit *ssh.Request) {
 	for r := range news {
-		if _ = r.Reply(false, nil); r.Type == "exit-status" || r.Type == "exit-signal" {
+		_ = r.Reply(false, nil)
+		switch r.Type {
+		case "exit-status", "exit-signal":
 			exit = r
+		case link.EndOfWrite:
+			_, _ = s.client.SendRequest(r.Type, false, nil)
 		}
 	}
 	return exit

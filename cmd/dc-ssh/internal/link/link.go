@@ -18,6 +18,9 @@ import (
 // if the name begins like this. With any other, `ssh cluster yes | head -1` would never end.
 const ServerVersion = "SSH-2.0-OpenSSH_compatible dc-ssh"
 
+// EndOfWrite is the request by which either side of a channel says that it has no use for more data.
+const EndOfWrite = "eow@openssh.com"
+
 // LimitSilence makes a connection fail when the other machine has not answered for [sshwire.LinkTimeout].
 func LimitSilence(c *net.TCPConn) error {
 	raw, err := c.SyscallConn()

@@ -114,7 +114,7 @@ func (p *process) copyInput() {
 		_ = p.stdin.Close()
 	}
 	if err != nil {
-		_, _ = p.channel.SendRequest(endOfWrite, false, nil)
+		_, _ = p.channel.SendRequest(link.EndOfWrite, false, nil)
 		_, _ = io.Copy(io.Discard, input) // a client that ignores the request must not block
 	}
 }

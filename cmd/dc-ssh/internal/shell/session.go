@@ -11,6 +11,8 @@ import (
 
 	"golang.org/x/crypto/ssh"
 	"golang.org/x/sys/unix"
+
+	"missingos/cmd/dc-ssh/internal/link"
 )
 
 const (
@@ -18,8 +20,6 @@ const (
 	maxVariables = 128
 	// cannotStart is the exit status of a command that has not begun, as in a shell.
 	cannotStart = 126
-	// endOfWrite is the request by which either side says that it has no use for more data.
-	endOfWrite = "eow@openssh.com"
 )
 
 // A session is a channel that runs one command. Only the goroutine that handles its requests uses it.
@@ -69,7 +69,7 @@ func (s *session) handle(kind string, payload []byte) bool {
 	case "signal":
 		var signal struct{ Name string }
 		return s.process != nil && ssh.Unmarshal(payload, &signal) == nil && s.process.signal(signal.Name)
-	case endOfWrite:
+	case link.EndOfWrite:
 		return s.process != nil && s.process.stdout.Close() == nil
 	}
 	return false

@@ -9,6 +9,8 @@ import (
 
 	"golang.org/x/crypto/ssh"
 	"golang.org/x/sys/unix"
+
+	"missingos/cmd/dc-ssh/internal/link"
 )
 
 // The server of OpenSSH 9.2 gives the same results.
@@ -84,7 +86,7 @@ func TestSignalsReachTheCommand(t *testing.T) {
 
 	s = must(client.NewSession())
 	k.up(s, "yes")
-	must(s.SendRequest(endOfWrite, false, nil))
+	must(s.SendRequest(link.EndOfWrite, false, nil))
 	k.diesOf(s, "PIPE")
 }
 
@@ -136,7 +138,7 @@ func TestMalformedAndUntimelyRequestsAreRefused(t *testing.T) {
 			}
 		}
 	}
-	refuses(endOfWrite)
+	refuses(link.EndOfWrite)
 	stdin, _ := k.up(s, "echo; cat")
 	refuses("shell")
 	k.check(errors.Join(stdin.Close(), s.Wait()))
