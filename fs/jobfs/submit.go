@@ -23,7 +23,8 @@ type submission struct {
 }
 
 func (r *room) submission(key, name string) submission {
-	return submission{synth.Clone(key, synth.CloneSpec{}), r, name}
+	// The receiver of `scp -O` writes whole blocks, and exits normally if it is cut off. So a block holds any spec.
+	return submission{synth.Clone(key, synth.CloneSpec{Attr: synth.Attr{IOBytes: dc.MaxSpecBytes}}), r, name}
 }
 
 // Open notes who submits: by the time the file is released, that process may be gone.

@@ -25,6 +25,10 @@ const (
 // If the client has left a file open for writing, Main exits as if it were killed. The mount then discards a job spec
 // or a secret, where any ordinary close would commit it.
 func Main() error {
+	// Pipes that hold whole packets let the network work during a read or write. Without them it is only slower.
+	for _, fd := range []int{unix.Stdin, unix.Stdout} {
+		_, _ = unix.FcntlInt(uintptr(fd), unix.F_SETPIPE_SZ, 2*maxPacketBytes)
+	}
 	s := &server{mount: cmp.Or(os.Getenv("DC_MOUNT"), "/dc"), files: map[string]*file{}, out: os.Stdout}
 	err := s.serve(os.Stdin)
 	for _, f := range s.files {
