@@ -189,9 +189,9 @@ func TestBadRequests(t *testing.T) {
 	c.send(newPacket(typeMkdir, 1).string("dir").uint32(hasMode), write(2, 0, "a"))
 	c.want(status(1, sftp.ErrSSHFxBadMessage))
 	c.want(newPacket(typeStatus, 2).uint32(uint32(sftp.ErrSSHFxFailure)).string(unix.EBADF.Error()).string(""))
-	for _, input := range []string{"\xff\xff\xff\xff", "\x00\x00\x00\x00", "\x00\x00\x00\x09", "\x00\x00\x00\x05?1234"} {
-		if err := (&server{out: io.Discard}).serve(bytes.NewBufferString(input)); err == nil {
-			t.Errorf("%q is accepted", input)
+	for _, in := range []string{"\xff\xff\xff\xff", "\x00\x00\x00\x00", "\x00\x00\x00\x09", "\x00\x00\x00\x05?1234"} {
+		if err := (&server{out: io.Discard}).serve(bytes.NewBufferString(in)); err == nil {
+			t.Errorf("%q is accepted", in)
 		}
 	}
 }

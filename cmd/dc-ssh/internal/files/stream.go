@@ -110,6 +110,7 @@ func (f *file) readStream(dst []byte, offset int64) (int, error) {
 		return 0, errOutOfOrder
 	}
 	n, err := f.readOnce(dst, offset)
-	f.position = position{offset: offset + int64(n), short: n > 0 && (at.short || n < len(dst)), ended: n == 0, err: err}
+	short := n > 0 && (at.short || n < len(dst))
+	f.position = position{offset: offset + int64(n), short: short, ended: n == 0, err: err}
 	return n, err
 }
