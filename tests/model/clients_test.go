@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"missingos/tests/internal/daemons"
+	"missingos/tests/internal/netns"
 )
 
 const (
@@ -29,11 +30,12 @@ const (
 // An event is what the operator tells the clients.
 type event struct {
 	Kind   eventKind
-	Seed   uint64 // of begin
-	Node   int    // of a fault
-	Text   string // of a fault
-	Fills  bool   // the fault fills a disk
-	Backup span   // of restored
+	Seed   uint64          // of begin
+	Hub    netns.Namespace // of begin: where clients reach the nodes
+	Node   int             // of a fault
+	Text   string          // of a fault
+	Fills  bool            // the fault fills a disk
+	Backup span            // of restored
 }
 
 type eventKind string
@@ -91,7 +93,7 @@ func runClients(t *testing.T) {
 		switch e.Kind {
 		case begin:
 			w.plan = newPlan(e.Seed)
-			workloads = w.start()
+			workloads = append(w.start(), startLogins(w, e.Hub))
 			w.awaitProgress()
 		case fault:
 			w.faulted.Store(true)

@@ -76,8 +76,9 @@ func run(t *testing.T, p plan) {
 	if p.has(groups) {
 		o.mustDcctl(1, "data", "spread", "--dirs", pick(o.random, "top", "all"))
 	}
+	o.mustDcctl(1, "ssh", "start", "--memory", "64M")
 	o.tell = startClients(t, o.Dir)
-	o.tell(event{Kind: begin, Seed: p.seed})
+	o.tell(event{Kind: begin, Seed: p.seed, Hub: o.Nets[0]})
 	o.RestartEach()
 	o.tell(event{Kind: recovered})
 	whole := o.AwaitWhole()

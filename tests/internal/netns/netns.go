@@ -19,7 +19,7 @@ import (
 // A Namespace is a network namespace without a name. It ends with its last process.
 type Namespace struct {
 	t   *testing.T
-	pid string
+	PID string // of a process in it; that is all which Command and Dial need
 }
 
 // Bridge makes a namespace with a bridge, which is the first that it returns, and so many that are connected to it.
@@ -30,7 +30,7 @@ func Bridge(t *testing.T, hosts int) []Namespace {
 	all := []Namespace{hub}
 	for i := 1; i <= hosts; i++ {
 		ns := create(t)
-		hub.Sh("ip link add name port%d up master hub type veth peer name eth0 netns %s", i, ns.pid)
+		hub.Sh("ip link add name port%d up master hub type veth peer name eth0 netns %s", i, ns.PID)
 		ns.Sh("ip link set lo up; ip address add %s/24 dev eth0; ip link set eth0 up", Address(i))
 		all = append(all, ns)
 	}
@@ -61,7 +61,7 @@ func create(t *testing.T) Namespace {
 
 // Command prepares a program that runs inside the namespace.
 func (ns Namespace) Command(args ...string) *exec.Cmd {
-	return exec.Command("nsenter", append([]string{"--target", ns.pid, "--net"}, args...)...)
+	return exec.Command("nsenter", append([]string{"--target", ns.PID, "--net"}, args...)...)
 }
 
 // Sh runs a script inside the namespace, and ends the test if that fails.
@@ -75,7 +75,7 @@ func (ns Namespace) Sh(format string, args ...any) {
 
 // Dial connects to a numeric TCP address from inside the namespace.
 func (ns Namespace) Dial(address string, timeout time.Duration) (conn net.Conn, err error) {
-	target, err := os.Open("/proc/" + ns.pid + "/ns/net")
+	target, err := os.Open("/proc/" + ns.PID + "/ns/net")
 	if err != nil {
 		return nil, err
 	}
