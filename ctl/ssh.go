@@ -109,7 +109,7 @@ func sshFlags(fs *flag.FlagSet) any {
 		o.Priority = &n
 		return err
 	})
-	fs.Func("constraint", "a `condition` for the nodes of sessions, in place of the choice of workers; may be repeated",
+	fs.Func("constraint", "a `condition` for the nodes of sessions, such as 'role == worker'; may be repeated",
 		func(text string) error {
 			o.Constraints = append(o.Constraints, text)
 			return nil

@@ -151,8 +151,6 @@ func (v *Version) allowance() (tasks int, by work.Resource) {
 	return tasks, by
 }
 
-func (v *Version) isSession() bool { return v.Record.Delegation.GetSshUser() != "" }
-
 // place gives tasks nodes, or victims. It tells how many have got either.
 func (r *round) place(d *demand, a *ask, tasks []uint32) int {
 	r.prepare(a)

@@ -51,6 +51,8 @@ func (r *round) reconcile(j *Job) *demand {
 		return d
 	case j.Phase != work.Job_RUNNING || j.Paused || j.unreadable() != nil || j.latest().Record.Pull != nil:
 		return d
+	case j.Kind == work.Job_SERVICE && j.isSession() && r.endSession(d):
+		return d
 	case j.latest().Sbatch.BeginMs > r.now && j.Active() == 0:
 		begin := j.latest().Sbatch.BeginMs
 		d.wait.until(begin)

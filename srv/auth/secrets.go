@@ -63,7 +63,7 @@ func (s *Service) PutSecret(ctx context.Context, req *dcpb.AuthPutSecretRequest)
 // secretCommand checks a request and makes its command, which is nil if nothing would change.
 func secretCommand(r storage.Reader, p dc.Principal, req *dcpb.AuthPutSecretRequest) (*command.MetaPutSecret, error) {
 	put := &command.MetaPutSecret{Delete: req.Delete}
-	put.Secret = &command.MetaSecret{Name: req.Name, Uid: policy.Subject(p)}
+	put.Secret = &command.MetaSecret{Name: req.Name, Uid: policy.Subject(p), BySession: p.InSSHSession()}
 	old, exists := meta.Secret(r, req.Name)
 	if exists {
 		put.Secret.Uid = old.Uid
@@ -75,8 +75,9 @@ func secretCommand(r storage.Reader, p dc.Principal, req *dcpb.AuthPutSecretRequ
 	switch d := rules.MayChangeSecret(p, req.Name, put.Secret.Uid); {
 	case !d.Allow:
 		return nil, dc.Errorf(dc.Denied, "", "", "%s", d.Why)
-	case p.Via != nil && p.Via.Worker && put.Secret.Uid != policy.Subject(p):
-		return nil, denied("it belongs to user %d, and on a worker only its owner may change it", put.Secret.Uid)
+	case p.Via != nil && p.Via.Worker && exists && (old.Uid != policy.Subject(p) || !old.BySession):
+		return nil, denied("on a worker, you can change only your own secrets that were written over SSH; " +
+			"change or remove this one on a full member")
 	case req.Delete && !exists, !req.Delete && exists && len(req.Value) == 0:
 		return nil, nil
 	case req.Delete || len(req.Value) == 0:

@@ -181,6 +181,9 @@ func (t *term) admitControl(ctx context.Context, p dc.Principal, c *work.Control
 	if version == nil || p.UID != 0 && p.UID != j.Owner.GetUid() { // the state machine refuses a stranger
 		return nil, nil, nil
 	}
+	if version.Delegation.GetSshUser() != "" {
+		return nil, nil, dc.Errorf(dc.Invalid, op, j.Name, "only a login starts the task of an SSH session")
+	}
 	spec, err := jobspec.ParseKept(version.Spec, version.Sbatch)
 	if err != nil {
 		return nil, nil, nil // it cannot run, and its file why says so

@@ -3841,6 +3841,7 @@ type MetaSecret struct {
 	Key           uint64                 `protobuf:"fixed64,3,opt,name=key,proto3" json:"key,omitempty"` // the id of the key that sealed it
 	Sealed        []byte                 `protobuf:"bytes,4,opt,name=sealed,proto3" json:"sealed,omitempty"`
 	ChangedMs     int64                  `protobuf:"varint,5,opt,name=changed_ms,json=changedMs,proto3" json:"changed_ms,omitempty"`
+	BySession     bool                   `protobuf:"varint,6,opt,name=by_session,json=bySession,proto3" json:"by_session,omitempty"` // an SSH session has written it; there are such only behind the gate of 0.14
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3908,6 +3909,13 @@ func (x *MetaSecret) GetChangedMs() int64 {
 		return x.ChangedMs
 	}
 	return 0
+}
+
+func (x *MetaSecret) GetBySession() bool {
+	if x != nil {
+		return x.BySession
+	}
+	return false
 }
 
 // MetaPutSecret stores or deletes a secret.
@@ -4342,7 +4350,7 @@ const file_meta_proto_rawDesc = "" +
 	"\rMetaSecretKey\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x1c\n" +
-	"\trotations\x18\x03 \x01(\rR\trotations\"{\n" +
+	"\trotations\x18\x03 \x01(\rR\trotations\"\x9a\x01\n" +
 	"\n" +
 	"MetaSecret\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
@@ -4350,7 +4358,9 @@ const file_meta_proto_rawDesc = "" +
 	"\x03key\x18\x03 \x01(\x06R\x03key\x12\x16\n" +
 	"\x06sealed\x18\x04 \x01(\fR\x06sealed\x12\x1d\n" +
 	"\n" +
-	"changed_ms\x18\x05 \x01(\x03R\tchangedMs\"\x91\x01\n" +
+	"changed_ms\x18\x05 \x01(\x03R\tchangedMs\x12\x1d\n" +
+	"\n" +
+	"by_session\x18\x06 \x01(\bR\tbySession\"\x91\x01\n" +
 	"\rMetaPutSecret\x121\n" +
 	"\x06secret\x18\x01 \x01(\v2\x19.dc.command.v1.MetaSecretR\x06secret\x12\x16\n" +
 	"\x06delete\x18\x02 \x01(\bR\x06delete\x125\n" +

@@ -24,7 +24,7 @@ type Settings struct {
 	Constraints []string
 }
 
-// SessionSpec is the spec of a session's job. It is a service, since those pass reservations and hold up no drain.
+// SessionSpec is the spec of a session's job. It is a service, since those pass reservations.
 func (s Settings) SessionSpec(name string, env map[string]string) ([]byte, error) {
 	return json.Marshal(struct {
 		Name        string            `json:"name"`
@@ -38,9 +38,11 @@ func (s Settings) SessionSpec(name string, env map[string]string) ([]byte, error
 		Memory      string            `json:"memory"`
 		Priority    *int              `json:"priority,omitempty"`
 		Constraints []string          `json:"constraints,omitempty"`
+		Prefer      []string          `json:"prefer"`
 	}{
 		Name: name, Type: "service", Command: []string{TaskProgram, "task"}, Env: env,
 		Ports: map[string]int{"ssh": 0}, Restart: map[string]string{"on": "never"}, Grace: "5s",
 		CPU: s.CPU, Memory: s.Memory, Priority: s.Priority, Constraints: s.Constraints,
+		Prefer: []string{"role == worker"},
 	})
 }

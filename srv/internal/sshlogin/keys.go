@@ -23,6 +23,10 @@ func (c call) command(ctx context.Context) (output string, _ error) {
 	} else if u.UID == 0 {
 		return "", denied("root's keys are managed on a full member, not over SSH")
 	}
+	own, _ := ssh.ParsePublicKey(c.Login.Key) // the leader has accepted it
+	if _, ok := own.(*ssh.Certificate); ok && (c.Command.Verb == sshwire.AddKey || c.Command.Verb == sshwire.S3Key) {
+		return "", denied("a login by certificate cannot get a key, which would outlast the certificate")
+	}
 	switch c.Command.Verb {
 	case sshwire.ListKeys:
 		text, err := c.Users.Read(u.acting(ctx), c.keysPath())
@@ -40,10 +44,6 @@ func (c call) command(ctx context.Context) (output string, _ error) {
 func (c call) keysPath() string { return "users/" + c.Login.User + "/keys" }
 
 func (c call) addKeys(ctx context.Context, u user) error {
-	own, _ := ssh.ParsePublicKey(c.Login.Key) // the leader has accepted it
-	if _, ok := own.(*ssh.Certificate); ok {
-		return denied("a login by certificate cannot add a key, which would outlast the certificate")
-	}
 	text, err := strict.Text(c.Command.Input)
 	if err != nil {
 		return err

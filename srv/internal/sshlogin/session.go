@@ -1,6 +1,7 @@
 package sshlogin
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -8,6 +9,7 @@ import (
 	"net"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -15,7 +17,6 @@ import (
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/sshwire"
 	"missingos/srv/dc/work"
-	"missingos/srv/tree"
 )
 
 const (
@@ -63,10 +64,6 @@ func (c call) submit(ctx context.Context, u user, name string) error {
 	if settings.Priority == nil {
 		settings.Priority = new(min(usualPriority, c.Env.Auth.Rules().MaxPriority(u.Principal)))
 	}
-	takesTasks := func(m tree.Member) bool { return m.Worker && !m.Down && !m.Drain && !m.Removed }
-	if len(settings.Constraints) == 0 && slices.ContainsFunc(c.Env.Directory.Members(), takesTasks) {
-		settings.Constraints = []string{"role == worker"}
-	}
 	clientHost, clientPort, _ := net.SplitHostPort(c.Client)
 	serverHost, serverPort, _ := net.SplitHostPort(c.Server)
 	spec, err := settings.SessionSpec(name, map[string]string{
@@ -88,8 +85,15 @@ func (c call) makeHome(ctx context.Context, u user, home string) error {
 	if err := c.Files.OwnDir(ctx, sshwire.Homes, 0, 0, 0o755); err != nil {
 		return err
 	}
-	if a, err := c.Files.Stat(ctx, home); err == nil && a.IsDir() && a.UID == u.UID {
-		return nil
+	switch a, err := c.Files.Stat(ctx, home); {
+	case errors.Is(err, dc.NotFound):
+	case err != nil || a.IsDir() && a.UID == u.UID:
+		return err
+	default: // an empty one of root may have been made for its settings, or by a login that was interrupted
+		if entries, err := c.Files.List(ctx, home); err != nil || len(entries) > 0 || a.UID != 0 {
+			return cmp.Or(err, denied("/dc/data/%s belongs to uid %d; have root move it away, or chown it to %d",
+				home, a.UID, u.UID))
+		}
 	}
 	return c.Files.OwnDir(ctx, home, u.UID, u.GID, 0o700)
 }
@@ -135,15 +139,23 @@ func (c call) awaitTask(ctx context.Context, j *work.Job) (p sshwire.Progress, _
 	return p, ctx.Err()
 }
 
-func (c call) readTask(ctx context.Context, j *work.Job, task *work.Task) (found *sshwire.Task, _ error) {
+func (c call) readTask(ctx context.Context, j *work.Job, task *work.Task) (*sshwire.Task, error) {
 	sight, err := c.Jobs.Look(ctx, dc.NodeID(task.Node), &work.Look{
 		Attempt: &work.Attempt{Job: j.Id, Number: task.Attempt},
 		At:      work.Look_FILE, Path: sshwire.TaskFile, Limit: sshwire.MaxKeyBytes,
 	})
-	if err == nil {
-		err = json.Unmarshal(sight.Data, &found)
+	var found sshwire.Task
+	if err != nil {
+		return nil, err
+	} else if err := json.Unmarshal(sight.Data, &found); err != nil {
+		return nil, err
 	}
-	return found, err
+	// The gateway runs on a member, and must not be sent to any of its other servers.
+	_, digits, _ := net.SplitHostPort(found.Address)
+	if port, _ := strconv.Atoi(digits); port < dc.FirstDynamicPort {
+		return nil, denied("its task names the address %.80q, which no node gives to a task", found.Address)
+	}
+	return &found, nil
 }
 
 // describeEnd includes short output, because the job is about to be removed.

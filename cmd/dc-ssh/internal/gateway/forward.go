@@ -49,6 +49,7 @@ func (c *connection) forward(offer ssh.NewChannel) {
 		close(closed)
 	})
 	link.Relay(channel, service, closed)
+	<-closed // the channel has its buffers until then
 }
 
 func (c *connection) connect(way *proxy.Forwarding) (service link.Stream, err error) {

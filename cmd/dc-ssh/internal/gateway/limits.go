@@ -17,6 +17,8 @@ const (
 
 	maxUserConnections = 128
 	maxUserChannels    = 128 // each may buffer 2 MiB in either direction
+	// heapLimitBytes keeps garbage from taking the gateway to its task's limit of 1 GiB.
+	heapLimitBytes = 800 * dc.MiB
 	// maxSetupBytes bounds the requests that come before a session's command.
 	maxSetupBytes = 64 * dc.KiB
 

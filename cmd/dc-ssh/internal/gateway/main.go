@@ -9,6 +9,7 @@ import (
 	"net"
 	"os"
 	"os/signal"
+	"runtime/debug"
 	"syscall"
 
 	"golang.org/x/crypto/ssh"
@@ -48,6 +49,7 @@ func Main() error {
 	if err != nil {
 		return err
 	}
+	debug.SetMemoryLimit(heapLimitBytes)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	s.run(ctx, l)

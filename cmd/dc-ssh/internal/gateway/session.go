@@ -44,8 +44,11 @@ func (c *connection) serveSession(offer ssh.NewChannel) {
 	if s.client, s.requests, err = offer.Accept(); err != nil {
 		return
 	}
+	// Requests that nobody reads would keep the connection from seeing its own end, and a blocked write from failing.
+	defer context.AfterFunc(c.ctx, func() { ssh.DiscardRequests(s.requests) })()
+	// The channel has its buffers until the client has closed it too.
+	defer ssh.DiscardRequests(s.requests)
 	defer s.client.Close()
-	defer c.helpers.Go(func() { ssh.DiscardRequests(s.requests) }) // or they would hold up all channels
 	for r := s.nextRequest(); r != nil; r = s.nextRequest() {
 		var argument struct{ Text string }
 		switch _ = ssh.Unmarshal(r.Payload, &argument); {
