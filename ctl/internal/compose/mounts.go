@@ -83,6 +83,9 @@ func (t *translation) bind(r report, s *Service, v types.ServiceVolumeConfig) {
 	required := v.Bind != nil && !bool(v.Bind.CreateHostPath)
 	if inData, ok := t.cluster.InData(source); ok {
 		s.spec.Volumes[target] = volume{Source: inData, ReadOnly: readOnly, NoCopy: !readOnly}
+		if t.inHomeProject(inData) {
+			s.inHome = append(s.inHome, inData)
+		}
 		if required {
 			r.warn("volumes.bind.create_host_path", "has no effect: a missing path in /dc/data is created")
 		}

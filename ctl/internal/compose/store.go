@@ -200,13 +200,18 @@ func (s *Store) Prepare(app *App, services []*Service) (*Changes, error) {
 				r.refuse("volumes", "%v", err)
 			}
 		}
+		for _, source := range service.inHome {
+			if err := c.digestHomeFiles(source, inputs); err != nil {
+				r.refuse("volumes", "%v", err)
+			}
+		}
 		for _, secret := range service.secrets {
 			if err := c.addSecret(secret); err != nil {
 				r.refuse("secrets", "%s: %v", secret.name, err)
 			}
 			fmt.Fprintln(inputs, c.secrets[secret.name].digest)
 		}
-		if len(service.uploads)+len(service.secrets) > 0 {
+		if len(service.uploads)+len(service.inHome)+len(service.secrets) > 0 {
 			service.spec.Env[inputsVariable] = fmt.Sprintf("%.8x", inputs.Sum(nil))
 		}
 		s.Services = appendNew(s.Services, service.Name)

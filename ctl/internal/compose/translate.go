@@ -63,6 +63,7 @@ type Service struct {
 	extension yaml.Node // x-dc
 	dir       string    // of the project, as specs name it
 	uploads   []upload
+	inHome    []string // the sources beside a Compose file in a home directory
 	secrets   []secret
 
 	// These are set by [App.ForOneOff].
