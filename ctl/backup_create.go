@@ -158,7 +158,7 @@ func (o *createOptions) createIn(ctx context.Context, env *Env, dest store.Store
 		createErr = o.createThroughOutages(ctx, env, cc, st.Cluster, dest)
 		return nil
 	})
-	if err != nil && env.Getenv("DC_TASK") != "" {
+	if err != nil && env.Getenv("DC_TASK") != "" && !inSSHSession() {
 		return fmt.Errorf("%w; a backup job must be an administrator's batch or cron job with `host: true` and "+
 			"`constraints: [role != worker]`; `dcctl backup schedule` sets one up", err)
 	}

@@ -52,6 +52,10 @@ func runDoctor(ctx context.Context, env *Env, _ any, args []string) error {
 	}
 	env.showLine("examining the nodes...")
 	findings, err := examineCluster(ctx, env)
+	if errors.Is(err, errNoSocketInSession) { // a sandbox says nothing about its machine
+		env.showLine("")
+		return err
+	}
 	if err != nil && ctx.Err() == nil {
 		findings = examineAlone(env, err)
 	}

@@ -28,6 +28,9 @@ const (
 
 var errNoDaemon = errors.New("no daemon runs")
 
+var errNoSocketInSession = errors.New("this command is for administrators on a node, and does not work in an SSH " +
+	"session; here, try `dcctl alerts`, `dcctl top`, `dcctl job ls` or `cat /dc/nodes/*/status`")
+
 // roots are the directories in which a node or a local cluster is looked for, best first.
 func (e *Env) roots() []string {
 	if e.Dir != "" {
@@ -78,6 +81,9 @@ func (e *Env) await(ctx context.Context, ready func() bool) error {
 
 // awaitSockets gives the admin sockets of the daemons that run, as soon as there is one.
 func (e *Env) awaitSockets(ctx context.Context) (sockets []string, err error) {
+	if inSSHSession() && len(e.sockets()) == 0 {
+		return nil, errNoSocketInSession
+	}
 	err = e.await(ctx, func() bool {
 		for _, root := range e.roots() {
 			waiting := false

@@ -15,6 +15,7 @@ import (
 	"unicode/utf8"
 
 	"missingos/scheduler/jobspec"
+	"missingos/srv/dc/sshwire"
 	"missingos/srv/dc/work"
 )
 
@@ -170,13 +171,16 @@ func (e *Env) environment(r *request, a *allocation, where *locations) (all []st
 	return all
 }
 
+// neverExported are the variables that say where the submitter runs.
+var neverExported = []string{"DC_DIR", "DC_MOUNT", "DC_ROOT", allocationVariable, sshwire.SessionVariable}
+
 // exported returns the submitter's variables that the value of --export selects.
 func (e *Env) exported(export string) map[string]string {
 	own, inJob := map[string]string{}, e.getenv("SLURM_JOB_ID") != ""
 	for _, entry := range e.Environ {
 		name, value, _ := strings.Cut(entry, "=")
 		ofJob := inJob && (strings.HasPrefix(name, "SLURM") || strings.HasPrefix(name, "PMI_"))
-		if !ofJob && !slices.Contains([]string{"DC_DIR", "DC_MOUNT", "DC_ROOT", allocationVariable}, name) {
+		if !ofJob && !slices.Contains(neverExported, name) {
 			own[name] = value
 		}
 	}
