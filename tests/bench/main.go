@@ -125,6 +125,7 @@ var sections = []section{
 	{"xargs", xargsRates},
 	{"network", privateNetworks},
 	{"ingress", ingressRates},
+	{"ssh", sshRates},
 	{"proc", processList},
 	{"trace", tracing},
 	{"debug", debugging},
