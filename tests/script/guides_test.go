@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,6 +15,9 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"missingos/tests/internal/binaries"
+	"missingos/tests/internal/images"
+	"missingos/tests/internal/registry"
 	"missingos/tests/need"
 )
 
@@ -52,6 +56,49 @@ func TestPostgreSQLGuide(t *testing.T) {
 	}
 	t.Parallel()
 	followGuide(t, up(t, time.Minute), "../../docs/postgresql.md")
+}
+
+// beforeLoggingIn adds a worker and switches to mode enforce. OpenSSH ignores $HOME, so the guide gets an ssh that
+// expands ~ for it, and an ssh-keygen that asks for no passphrase.
+const beforeLoggingIn = `unset BASH_ENV; cd; DC1=$DC_MOUNT
+trap 'set +e; fusermount3 -quz ~/cluster; kill $(jobs -p); wait' EXIT
+. ssh.sh; worker w; enforce
+mkdir clients
+cat > clients/ssh <<END
+#!/bin/sh
+sed "s|~|$HOME|" ~/.ssh/config > ~/config.\$\$
+exec $(type -p ssh) -F ~/config.\$\$ -o UserKnownHostsFile=$HOME/.ssh/known_hosts -o IdentityAgent=none "\$@"
+END
+chmod +x clients/ssh; PATH=~/clients:$PATH
+ssh-keygen() { command ssh-keygen -N '' "$@"; }
+`
+
+func TestLoggingInGuide(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs real daemons")
+	}
+	need.Program(t, "runc", "curl", "busybox", "ssh", "ssh-keygen", "rsync", "sshfs", registry.Program)
+	if ok, err := condition("images"); err != nil || !ok || os.Geteuid() != 0 {
+		need.Missing(t, fmt.Sprintf("root, and support for images (%v)", err))
+	}
+	t.Parallel()
+	build(t, programs(t, binaries.Real), "dc-ssh")
+	c := up(t, 40*time.Second)
+	hub, layout := registry.Start(t, registry.Token), t.TempDir()
+	images.Write(t, "base", layout, images.Options{})
+	hub.Push(t, layout, "library/busybox:latest")
+	home := filepath.Dir(c.Dir)
+	setup := filepath.Join(home, "setup.sh")
+	if err := os.WriteFile(setup, []byte(prelude+beforeLoggingIn), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	free, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_ = free.Close()
+	followGuide(t, c, "../../docs/logging-in.md", "HOME="+home, "TMPDIR="+home, "BASH_ENV="+setup,
+		"REGISTRY="+hub.Host+"/library", fmt.Sprint("PORT=", free.Addr().(*net.TCPAddr).Port))
 }
 
 // followGuide runs the shell blocks of a page, or of one section if page is PATH#HEADING.
