@@ -359,7 +359,19 @@ func (c *Changes) writeSecrets(wanted func(name string) bool) error {
 	}
 	err := c.store.Save()
 	for i := 0; i < len(names) && err == nil; i++ {
-		err = os.WriteFile(c.store.SecretFile(names[i]), c.secrets[names[i]].value, 0o600)
+		err = writeSecret(c.store.SecretFile(names[i]), c.secrets[names[i]].value)
 	}
 	return err
+}
+
+// writeSecret syncs, because close does not always wait for the commit or report its error.
+func writeSecret(name string, value []byte) error {
+	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	if _, err = f.Write(value); err == nil {
+		err = f.Sync()
+	}
+	return errors.Join(err, f.Close())
 }
