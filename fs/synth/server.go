@@ -341,7 +341,8 @@ func (s *Server) settle(ctx context.Context, key string) {
 			continue
 		}
 		kept = append(kept, w)
-		if w.room == name || w.room == "jobs" && slices.Contains(jobViews, name) {
+		forJob := w.room == "auth" && name == "jobs" // a spec may name the secret that was just written
+		if w.room == name || forJob || w.room == "jobs" && slices.Contains(jobViews, name) {
 			waits = append(waits, w)
 		}
 	}
