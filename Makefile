@@ -188,6 +188,9 @@ test-packages: timed
 test-s3: timed
 	cd cmd/dc-s3 && $(PART) ./gateway
 
+# By default the detector waits a second before each process exits, and maps new shadow memory for each large buffer,
+# whose page faults take a third of the time of some tests.
+test-race: export GORACE ?= atexit_sleep_ms=0 clear_shadow_mmap_threshold=67108864
 test-race: timed
 	CGO_ENABLED=1 RAPID_CHECKS=20 $(PART) -race -p 3 -timeout 60m -skip '$(RACE_SKIP)' $(RACED)
 

@@ -43,11 +43,26 @@ func wantContent(t *testing.T, path, want string) {
 // pattern is n bytes that differ from place to place.
 func pattern(n int) string {
 	var b strings.Builder
-	for i := 0; b.Len() < n; i++ {
+	b.Grow(n)
+	// The race detector makes each call slow, so this formats 10,000 numbers of eight digits at a time.
+	block := []byte(firstNumbers())
+	for high := 0; b.Len() < n; high++ {
+		digits := [4]byte(fmt.Appendf(nil, "%04d", high))
+		for i := 0; high > 0 && i < len(block); i += 8 {
+			*(*[4]byte)(block[i:]) = digits
+		}
+		b.Write(block[:min(len(block), n-b.Len())])
+	}
+	return b.String()
+}
+
+var firstNumbers = sync.OnceValue(func() string {
+	var b strings.Builder
+	for i := range 10_000 {
 		fmt.Fprintf(&b, "%08d", i)
 	}
-	return b.String()[:n]
-}
+	return b.String()
+})
 
 // TestEachChangeIsSeenByTheNextCallOnTheOtherNode goes through changes made on node a, each with an observer on node b that has looked before.
 func TestEachChangeIsSeenByTheNextCallOnTheOtherNode(t *testing.T) {
