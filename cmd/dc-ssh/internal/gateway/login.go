@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"golang.org/x/crypto/ssh"
 
@@ -44,9 +45,11 @@ func (s *server) serve(ctx context.Context, conn *stranger) {
 	c.finish()
 }
 
-// config allows only keys, and leaves out the algorithms with SHA-1.
+// config allows only keys, and no algorithm that the library calls insecure.
 func (l *login) config() *ssh.ServerConfig {
 	safe := ssh.SupportedAlgorithms()
+	// OpenSSH's client would choose ChaCha20, for which the library has no assembly code on amd64.
+	safe.Ciphers = slices.DeleteFunc(safe.Ciphers, func(name string) bool { return name == ssh.CipherChaCha20Poly1305 })
 	config := &ssh.ServerConfig{
 		Config:                  ssh.Config{KeyExchanges: safe.KeyExchanges, Ciphers: safe.Ciphers, MACs: safe.MACs},
 		PublicKeyAuthAlgorithms: safe.PublicKeyAuths, MaxAuthTries: maxAuthTries, ServerVersion: link.ServerVersion,

@@ -23,6 +23,8 @@ const (
 	interruptKey = 3 // Ctrl-C
 	// typeAhead is how many reads from a terminal are kept while its task starts.
 	typeAhead = 256
+	// statusWait is how long the end of the output waits for the exit status.
+	statusWait = 2 * time.Second
 )
 
 // A session is one channel that runs a command.
@@ -228,11 +230,27 @@ func (s *session) relay(command ssh.Channel, input io.Reader, exit <-chan *ssh.R
 		s.end(errTaskEnded)
 		return context.Cause(s.ctx)
 	}
-	_ = s.client.CloseWrite()
-	if r := <-exit; r != nil {
-		_, _ = s.client.SendRequest(r.Type, false, r.Payload)
-	}
+	s.endOutput(exit, fed)
 	return nil
+}
+
+// endOutput sends the status first, because a ControlMaster whose input has ended answers the end of file by closing,
+// after which the library sends nothing. But a command that runs on may wait for a client that waits for that end.
+func (s *session) endOutput(exit <-chan *ssh.Request, fed <-chan struct{}) {
+	sendEOF := sync.OnceValue(s.client.CloseWrite)
+	var status *ssh.Request
+	select {
+	case status = <-exit:
+	case <-time.After(statusWait):
+		if !chans.Closed(fed) {
+			_ = sendEOF()
+		}
+		status = <-exit
+	}
+	if status != nil {
+		_, _ = s.client.SendRequest(status.Type, false, status.Payload)
+		_ = sendEOF()
+	}
 }
 
 // tell prints a line on the client's standard error.
@@ -246,6 +264,6 @@ func (s *session) print(to io.Writer, text string) {
 }
 
 func (s *session) exit(status uint32) {
-	_ = s.client.CloseWrite()
 	_, _ = s.client.SendRequest("exit-status", false, ssh.Marshal(struct{ Status uint32 }{status}))
+	_ = s.client.CloseWrite()
 }
