@@ -60,10 +60,10 @@ func sshCommands() []*Command {
 	return []*Command{
 		{
 			Noun: "ssh", Verb: "start", Short: "let users log in by SSH, on every full member",
-			Long: "A user logs in with a key of /dc/auth/users/NAME/keys or a certificate, and gets a shell in a task. " +
-				"The command waits until the gateways are ready, and prints their addresses. Run it again to change " +
-				"the flags, which ends all sessions. It needs root, in mode enforce with an administrator's login. " +
-				"See dc-ssh(7).",
+			Long: "A user logs in with a key of /dc/auth/users/NAME/keys or a certificate, and gets a shell in a " +
+				"task. The command waits until the gateways are ready, and prints their addresses. Run it again to " +
+				"change the flags, which ends all sessions. It needs root, in mode enforce with an administrator's " +
+				"login. See dc-ssh(7).",
 			Example: "dcctl ssh start\nssh -p 2222 ada@node1",
 			Flags:   sshFlags, Run: run(startSSH),
 		},

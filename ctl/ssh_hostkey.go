@@ -102,7 +102,8 @@ func printHostKey(_ context.Context, e endpoint, _ any) error {
 	}
 	line := strings.TrimSpace(string(ssh.MarshalAuthorizedKey(key)))
 	if e.JSON {
-		return json.NewEncoder(e.Stdout).Encode(map[string]string{"key": line, "fingerprint": ssh.FingerprintSHA256(key)})
+		shown := map[string]string{"key": line, "fingerprint": ssh.FingerprintSHA256(key)}
+		return json.NewEncoder(e.Stdout).Encode(shown)
 	}
 	_, err = fmt.Fprintln(e.Stdout, line)
 	return err

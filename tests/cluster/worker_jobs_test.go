@@ -183,7 +183,9 @@ func checkSecrets(t *testing.T, w *workerWorld) {
 	for name, who := range map[string]dc.Principal{"a task": task, "a login": w.alice} {
 		claim := *who.Via
 		claim.SSH, who.Via = true, &claim
-		w.check(t, dc.MetaGroup, []rpcCase{{"a change by " + name, who, dcpb.Auth_PutSecret_FullMethodName, put, refused}})
+		w.check(t, dc.MetaGroup, []rpcCase{
+			{"a change by " + name, who, dcpb.Auth_PutSecret_FullMethodName, put, refused},
+		})
 	}
 	eventually(t, "the secret to be delivered", func(context.Context) error {
 		m, err := w.call(t, w.daemon, dc.MetaGroup, secrets, ofJob)

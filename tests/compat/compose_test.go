@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestComposeBeforeTheUpgradeIsFinalized(t *testing.T) {
+func TestComposeAndSSHBeforeTheUpgradeIsFinalized(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("needs root: the stored files have several owners")
 	}
@@ -21,6 +21,9 @@ func TestComposeBeforeTheUpgradeIsFinalized(t *testing.T) {
 	m.startToday(rec.BootID, time.Until(rec.Killed.Add(time.Minute)))
 	const want = "once started\nsucceeded\ncompose run needs the formats\n"
 	if got := m.run("testdata/unfinalized", "compose"); got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	if got, want := m.run("testdata/unfinalized", "ssh"), "the SSH gateway needs the formats\n"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

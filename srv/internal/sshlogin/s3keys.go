@@ -127,7 +127,8 @@ func (c call) provideS3Key(ctx context.Context, owner s3state.User, keys []s3Key
 		}
 	}
 	if len(keys) >= dc.MaxUserPasswords {
-		return s3Key{}, dc.Errorf(dc.NoSpace, "", "", "%s has %d keys, which is the limit; revoke some", owner.Name, len(keys))
+		return s3Key{}, dc.Errorf(dc.NoSpace, "", "", "%s has %d keys, which is the limit; revoke some",
+			owner.Name, len(keys))
 	}
 	key.Key = s3state.MakeKey(owner)
 	if key.sealed, err = c.Users.Seal(ctx, []byte(key.Secret), false); err != nil {

@@ -96,7 +96,8 @@ func connectFrom(t *testing.T, source, address string) net.Conn {
 
 func logIn(conn net.Conn, user string) (*ssh.Client, error) {
 	c, channels, requests, err := ssh.NewClientConn(conn, "", &ssh.ClientConfig{
-		User: user, Auth: []ssh.AuthMethod{ssh.PublicKeys(testKey)}, HostKeyCallback: ssh.FixedHostKey(testKey.PublicKey()),
+		User: user, Auth: []ssh.AuthMethod{ssh.PublicKeys(testKey)},
+		HostKeyCallback: ssh.FixedHostKey(testKey.PublicKey()),
 	})
 	if err != nil {
 		return nil, err
@@ -143,7 +144,8 @@ func TestAClientThatDoesNotLogInIsDropped(t *testing.T) {
 		go func() { _, _ = io.Copy(io.Discard, theirs) }()
 		s.serve(t.Context(), s.strangers.add(ours))
 		if took := time.Since(began); took != loginTimeout || len(s.strangers.all) > 0 {
-			t.Errorf("dropped after %v with %d strangers left, want %v and none", took, len(s.strangers.all), loginTimeout)
+			t.Errorf("dropped after %v with %d strangers left, want %v and none",
+				took, len(s.strangers.all), loginTimeout)
 		}
 	})
 }

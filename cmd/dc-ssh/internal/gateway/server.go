@@ -40,7 +40,8 @@ func newServer(hostKey ssh.Signer, dial dialer, log *slog.Logger) (*server, erro
 	if err != nil {
 		return nil, err
 	}
-	s := &server{hostKey: hostKey, dial: dial, log: log, arrived: make(chan struct{}, 1), open: map[*connection]struct{}{}}
+	s := &server{hostKey: hostKey, dial: dial, log: log}
+	s.arrived, s.open = make(chan struct{}, 1), map[*connection]struct{}{}
 	s.taskKey, err = ssh.NewSignerFromKey(key)
 	return s, err
 }

@@ -1,4 +1,4 @@
-# Functions for the scripts that log in by SSH. The clients read only ./ssh_config, in which n1, n2 and n3 are the members.
+# Functions for the scripts that log in by SSH. The clients read only ./ssh_config, which names the members.
 
 # employee NAME... makes users, each with the key ./NAME.key.
 employee() {
