@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
 
@@ -83,12 +84,10 @@ func (l *line) begin(ctx context.Context, method string) error {
 	case l.f.old && (method == dcpb.Block_ReadLarge_FullMethodName || method == dcpb.Block_PutSmall_FullMethodName):
 		return dc.Errorf(dc.Unsupported, "call", method, "unknown method")
 	}
-	select {
-	case <-time.After(l.f.delay):
-		return nil
-	case <-ctx.Done():
+	if !retry.Sleep(ctx, l.f.delay) { // not time.After: see docs/testing.md on timers that are due at once
 		return dc.Wrap(ctx.Err(), "call", method)
 	}
+	return nil
 }
 
 // arriving gives a message as it arrives.

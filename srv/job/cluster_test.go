@@ -280,7 +280,7 @@ func (p *process) beginLocked() {
 }
 
 func (p *process) endAfter(d time.Duration, exit shim.Exit) {
-	time.AfterFunc(d, func() {
+	end := func() {
 		p.c.mu.Lock()
 		defer p.c.mu.Unlock()
 		if p.exit != nil {
@@ -293,7 +293,12 @@ func (p *process) endAfter(d time.Duration, exit shim.Exit) {
 			p.c.succeeded++
 		}
 		close(p.done)
-	})
+	}
+	if d > 0 {
+		time.AfterFunc(d, end)
+	} else { // see docs/testing.md on timers that are due at once
+		go end()
+	}
 }
 
 func (p *process) Exec(_ context.Context, _ *work.Exec, _ func(*work.ExecOutput) error) error {
