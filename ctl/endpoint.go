@@ -48,6 +48,19 @@ func endpointRun(job, title string, arguments int, run func(context.Context, end
 	}
 }
 
+// An endpointVerb gets the value that its command's Flags has returned.
+type endpointVerb func(ctx context.Context, e endpoint, opts any) error
+
+// withoutArguments is endpointRun for the verbs of one endpoint that take only flags.
+func withoutArguments(job, title string) func(endpointVerb) func(context.Context, *Env, any, []string) error {
+	return func(verb endpointVerb) func(context.Context, *Env, any, []string) error {
+		return endpointRun(job, title, 0,
+			func(ctx context.Context, e endpoint, opts any, _ []string) error { return verb(ctx, e, opts) })
+	}
+}
+
+func stopEndpoint(_ context.Context, e endpoint, _ any) error { return e.stop() }
+
 func (e endpoint) path(below string) string { return filepath.Join(e.root, below) }
 
 // start submits a spec, and waits until all tasks run it.

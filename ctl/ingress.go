@@ -46,10 +46,7 @@ type ingressOptions struct {
 }
 
 func ingressCommands() []*Command {
-	run := func(verb func(context.Context, endpoint, any) error) func(context.Context, *Env, any, []string) error {
-		return endpointRun(pki.IngressJob, "the ingress", 0,
-			func(ctx context.Context, e endpoint, opts any, _ []string) error { return verb(ctx, e, opts) })
-	}
+	run := withoutArguments(pki.IngressJob, "the ingress")
 	return []*Command{
 		{
 			Noun: "ingress", Verb: "start", Short: "route HTTP and HTTPS to services, on every full member",
@@ -65,7 +62,7 @@ func ingressCommands() []*Command {
 		{
 			Noun: "ingress", Verb: "stop", Short: "stop the ingress; routes and certificates stay",
 			Long: "With plain tools: echo stop > /dc/jobs/ingress/ctl", Example: "dcctl ingress stop",
-			Run: run(func(_ context.Context, e endpoint, _ any) error { return e.stop() }),
+			Run: run(stopEndpoint),
 		},
 		{
 			Noun: "ingress", Verb: "status", Short: "list the URLs of the ingress, its routes and their certificates",

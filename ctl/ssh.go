@@ -43,10 +43,7 @@ type sshOptions struct {
 }
 
 func sshCommands() []*Command {
-	run := func(verb func(context.Context, endpoint, any) error) func(context.Context, *Env, any, []string) error {
-		return endpointRun(sshwire.GatewayJob, "the SSH gateway", 0,
-			func(ctx context.Context, e endpoint, opts any, _ []string) error { return verb(ctx, e, opts) })
-	}
+	run := withoutArguments(sshwire.GatewayJob, "the SSH gateway")
 	// The gateway runs these itself, so dcctl sees only a wrong use.
 	atGateway := func(arguments int) func(context.Context, *Env, any, []string) error {
 		return func(_ context.Context, _ *Env, _ any, args []string) error {
@@ -70,7 +67,7 @@ func sshCommands() []*Command {
 		{
 			Noun: "ssh", Verb: "stop", Short: "end all SSH sessions and take no more; the host key stays",
 			Long: "With plain tools: echo stop > /dc/jobs/ssh/ctl", Example: "dcctl ssh stop",
-			Run: run(func(_ context.Context, e endpoint, _ any) error { return e.stop() }),
+			Run: run(stopEndpoint),
 		},
 		{
 			Noun: "ssh", Verb: "status", Short: "list the addresses at which users log in",

@@ -5,11 +5,11 @@ import (
 	"crypto/ed25519"
 	"math/rand/v2"
 	"net"
-	"regexp"
 	"slices"
 	"strings"
 
 	"missingos/scheduler/driver/proxy"
+	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/pki"
@@ -17,8 +17,6 @@ import (
 
 // maxAttempts is how many tasks of a service one forwarded connection tries.
 const maxAttempts = 3
-
-var serviceName = regexp.MustCompile(`^[a-z0-9_][a-z0-9._-]{0,62}$`)
 
 // forward finds a service that the user may see. A private one decides itself whether it accepts the user.
 func (c call) forward(ctx context.Context) (*proxy.Forwarding, error) {
@@ -28,7 +26,8 @@ func (c call) forward(ctx context.Context) (*proxy.Forwarding, error) {
 	}
 	name := strings.TrimSuffix(strings.TrimSuffix(strings.ToLower(c.Forward.Host), "."), ".svc.dc")
 	unknown := denied("%.80q is no service in /dc/svc, and nothing else can be reached", c.Forward.Host)
-	if !serviceName.MatchString(name) || name == "localhost" || net.ParseIP(name) != nil { // a job can have such a name
+	// A job can be named like a host or an address.
+	if jobspec.CheckName(name) != nil || name == "localhost" || net.ParseIP(name) != nil {
 		return nil, unknown
 	}
 	if err := c.Env.Authorize(u.Principal, dc.VerbRead, "svc/"+name); err != nil {

@@ -34,7 +34,7 @@ func (c call) command(ctx context.Context) (output string, _ error) {
 	case sshwire.AddKey:
 		return "", c.addKeys(ctx, u)
 	case sshwire.RemoveKey:
-		return "", c.removeKey(ctx, u)
+		return "", c.removeKey(ctx, u, own)
 	case sshwire.S3Key, sshwire.ListS3Keys, sshwire.RevokeS3Keys:
 		return c.s3Command(ctx, u)
 	}
@@ -60,9 +60,9 @@ func (c call) addKeys(ctx context.Context, u user) error {
 	return err
 }
 
-func (c call) removeKey(ctx context.Context, u user) error {
+func (c call) removeKey(ctx context.Context, u user, own ssh.PublicKey) error {
 	fingerprint := c.Command.Argument
-	if own, _ := ssh.ParsePublicKey(c.Login.Key); ssh.FingerprintSHA256(own) == fingerprint {
+	if ssh.FingerprintSHA256(own) == fingerprint {
 		return denied("this connection uses that key; log in with another one to remove it")
 	}
 	err := c.Users.Change(u.acting(ctx), account.Change{Path: c.keysPath(), Text: []byte(fingerprint), Remove: true})

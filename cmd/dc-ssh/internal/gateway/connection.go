@@ -36,7 +36,7 @@ func (c *connection) serve(client ssh.Conn, offers <-chan ssh.NewChannel, reques
 	defer c.follow(c)()
 	c.helpers.Go(func() { ssh.DiscardRequests(requests) }) // this refuses ssh -R
 	var channels sync.WaitGroup
-	for offer := c.next(offers); offer != nil; offer = c.next(offers) {
+	for offer := next(c.ctx, offers); offer != nil; offer = next(c.ctx, offers) {
 		c.open(offer, &channels)
 	}
 	c.helpers.Go(func() {
@@ -55,14 +55,13 @@ func (c *connection) serve(client ssh.Conn, offers <-chan ssh.NewChannel, reques
 	_ = client.Wait()
 }
 
-// next returns nil when there will be no further channel.
-func (c *connection) next(offers <-chan ssh.NewChannel) ssh.NewChannel {
+// next returns the zero value when from is closed or ctx has ended.
+func next[T any](ctx context.Context, from <-chan T) (value T) {
 	select {
-	case offer := <-offers:
-		return offer
-	case <-c.ctx.Done():
-		return nil
+	case value = <-from:
+	case <-ctx.Done():
 	}
+	return value
 }
 
 func (c *connection) open(offer ssh.NewChannel, channels *sync.WaitGroup) {

@@ -51,7 +51,7 @@ func (c *connection) serveSession(offer ssh.NewChannel) {
 	// The channel has its buffers until the client has closed it too.
 	defer ssh.DiscardRequests(s.requests)
 	defer s.client.Close()
-	for r := s.nextRequest(); r != nil; r = s.nextRequest() {
+	for r := next(c.ctx, s.requests); r != nil; r = next(c.ctx, s.requests) {
 		var argument struct{ Text string }
 		switch _ = ssh.Unmarshal(r.Payload, &argument); {
 		case r.Type == "exec" && s.runOwn(r, argument.Text):
@@ -71,15 +71,6 @@ func (c *connection) serveSession(offer ssh.NewChannel) {
 		default: // the forwarding of an agent or of X11 would give them to a worker
 			_ = r.Reply(false, nil)
 		}
-	}
-}
-
-func (s *session) nextRequest() *ssh.Request {
-	select {
-	case r := <-s.requests:
-		return r
-	case <-s.ctx.Done():
-		return nil
 	}
 }
 
