@@ -25,6 +25,7 @@ type setting struct {
 var settings = []setting{
 	{"writeback", "on|off", parseWriteback, func(s file.Settings) []string { return showSwitch(s.Writeback) }},
 	{"replicas", "N|inherit", parseReplicas, showReplicas},
+	{"code", "K+M [after AGE], off or inherit", parseCode, showCode},
 	{"compress", "on|off", parseCompress, func(s file.Settings) []string { return showSwitch(s.Compress) }},
 	{"trash", "AGE|off", parseTrash, showTrash},
 	{"quota", "bytes SIZE|off, or files N|off", parseQuota, showQuota},

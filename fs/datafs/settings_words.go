@@ -61,6 +61,33 @@ func showReplicas(s file.Settings) []string {
 	return []string{strconv.Itoa(int(s.Replicas))}
 }
 
+func parseCode(args []string) (file.Settings, error) {
+	switch {
+	case isWord(args, "off"):
+		return file.Settings{Coding: file.CodingOff}, nil
+	case isWord(args, "inherit"):
+		return file.Settings{Coding: file.None}, nil
+	case len(args) != 1 && (len(args) != 3 || args[1] != "after"):
+		return file.Settings{}, expected("a code and perhaps an age, such as 4+2 after 7d, or off or inherit")
+	}
+	code, err := file.ParseCode(args[0])
+	after := file.DefaultCodeAge
+	if err == nil && len(args) == 3 {
+		after, err = synth.Duration(args[2], file.MaxSettingAge)
+	}
+	return file.Settings{Coding: file.NewCoding(code, after)}, err
+}
+
+func showCode(s file.Settings) []string {
+	switch {
+	case s.Coding <= 0:
+		return nil
+	case s.Coding.Code() == 0:
+		return []string{"off"}
+	}
+	return []string{fmt.Sprintf("%s after %s", s.Coding.Code(), units.FormatDuration(s.Coding.After()))}
+}
+
 func parseTrash(args []string) (s file.Settings, err error) {
 	switch {
 	case len(args) != 1:

@@ -5987,6 +5987,7 @@ type DataCareReply struct {
 	Outdated      bool                   `protobuf:"varint,30,opt,name=outdated,proto3" json:"outdated,omitempty"`                      // blocks have changed since the count began, or another count is due or under way
 	LeftBytes     uint64                 `protobuf:"varint,31,opt,name=left_bytes,json=leftBytes,proto3" json:"left_bytes,omitempty"`   // an estimate of all that is yet to be copied, queued or not
 	StalledMs     int64                  `protobuf:"varint,32,opt,name=stalled_ms,json=stalledMs,proto3" json:"stalled_ms,omitempty"`   // for how long there has been work, and none was done
+	Codes         []*DataCodeStatus      `protobuf:"bytes,33,rep,name=codes,proto3" json:"codes,omitempty"`                             // in the order of file.Code; coded blocks are not counted in copies
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6189,6 +6190,189 @@ func (x *DataCareReply) GetStalledMs() int64 {
 	return 0
 }
 
+func (x *DataCareReply) GetCodes() []*DataCodeStatus {
+	if x != nil {
+		return x.Codes
+	}
+	return nil
+}
+
+// The blocks that have one erasure code, or whose files ask for it.
+type DataCodeStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Code  string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"` // such as 4+2
+	// Those that have it:
+	Blocks       uint64   `protobuf:"varint,2,opt,name=blocks,proto3" json:"blocks,omitempty"`
+	Bytes        uint64   `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`                                    // of the blocks themselves
+	PieceBytes   uint64   `protobuf:"varint,4,opt,name=piece_bytes,json=pieceBytes,proto3" json:"piece_bytes,omitempty"`        // of all their pieces, before compression
+	CopyBytes    uint64   `protobuf:"varint,5,opt,name=copy_bytes,json=copyBytes,proto3" json:"copy_bytes,omitempty"`           // what their copies would take, before compression
+	Spare        []uint64 `protobuf:"varint,6,rep,packed,name=spare,proto3" json:"spare,omitempty"`                             // at i, the blocks that survive i further losses; nodes that are merely down are no loss
+	Short        uint64   `protobuf:"varint,7,opt,name=short,proto3" json:"short,omitempty"`                                    // lack a piece, and no node can take it
+	Stuck        uint64   `protobuf:"varint,8,opt,name=stuck,proto3" json:"stuck,omitempty"`                                    // have a piece on a draining node, and no other node can take it
+	Crowded      uint64   `protobuf:"varint,9,opt,name=crowded,proto3" json:"crowded,omitempty"`                                // would not survive the loss of one zone or rack
+	LeavingBytes uint64   `protobuf:"varint,10,opt,name=leaving_bytes,json=leavingBytes,proto3" json:"leaving_bytes,omitempty"` // of those that are to get copies again
+	// Bytes of those that do not have it yet:
+	WaitingBytes uint64 `protobuf:"varint,11,opt,name=waiting_bytes,json=waitingBytes,proto3" json:"waiting_bytes,omitempty"` // old enough
+	YoungBytes   uint64 `protobuf:"varint,12,opt,name=young_bytes,json=youngBytes,proto3" json:"young_bytes,omitempty"`
+	// Bytes of those that keep their copies:
+	SmallBytes      uint64 `protobuf:"varint,13,opt,name=small_bytes,json=smallBytes,proto3" json:"small_bytes,omitempty"`                // shorter than file.MinCodedBytes
+	SharedBytes     uint64 `protobuf:"varint,14,opt,name=shared_bytes,json=sharedBytes,proto3" json:"shared_bytes,omitempty"`             // also part of a file or snapshot that has no code
+	CompressedBytes uint64 `protobuf:"varint,15,opt,name=compressed_bytes,json=compressedBytes,proto3" json:"compressed_bytes,omitempty"` // their compressed copies take less space
+	ReplicasBytes   uint64 `protobuf:"varint,16,opt,name=replicas_bytes,json=replicasBytes,proto3" json:"replicas_bytes,omitempty"`       // `replicas` asks for one copy, or for more safety than the code gives
+	Obstacle        string `protobuf:"bytes,17,opt,name=obstacle,proto3" json:"obstacle,omitempty"`                                       // why no block can get the code now; empty if they can
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *DataCodeStatus) Reset() {
+	*x = DataCodeStatus{}
+	mi := &file_data_service_proto_msgTypes[83]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataCodeStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataCodeStatus) ProtoMessage() {}
+
+func (x *DataCodeStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[83]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataCodeStatus.ProtoReflect.Descriptor instead.
+func (*DataCodeStatus) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{83}
+}
+
+func (x *DataCodeStatus) GetCode() string {
+	if x != nil {
+		return x.Code
+	}
+	return ""
+}
+
+func (x *DataCodeStatus) GetBlocks() uint64 {
+	if x != nil {
+		return x.Blocks
+	}
+	return 0
+}
+
+func (x *DataCodeStatus) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *DataCodeStatus) GetPieceBytes() uint64 {
+	if x != nil {
+		return x.PieceBytes
+	}
+	return 0
+}
+
+func (x *DataCodeStatus) GetCopyBytes() uint64 {
+	if x != nil {
+		return x.CopyBytes
+	}
+	return 0
+}
+
+func (x *DataCodeStatus) GetSpare() []uint64 {
+	if x != nil {
+		return x.Spare
+	}
+	return nil
+}
+
+func (x *DataCodeStatus) GetShort() uint64 {
+	if x != nil {
+		return x.Short
+	}
+	return 0
+}
+
+func (x *DataCodeStatus) GetStuck() uint64 {
+	if x != nil {
+		return x.Stuck
+	}
+	return 0
+}
+
+func (x *DataCodeStatus) GetCrowded() uint64 {
+	if x != nil {
+		return x.Crowded
+	}
+	return 0
+}
+
+func (x *DataCodeStatus) GetLeavingBytes() uint64 {
+	if x != nil {
+		return x.LeavingBytes
+	}
+	return 0
+}
+
+func (x *DataCodeStatus) GetWaitingBytes() uint64 {
+	if x != nil {
+		return x.WaitingBytes
+	}
+	return 0
+}
+
+func (x *DataCodeStatus) GetYoungBytes() uint64 {
+	if x != nil {
+		return x.YoungBytes
+	}
+	return 0
+}
+
+func (x *DataCodeStatus) GetSmallBytes() uint64 {
+	if x != nil {
+		return x.SmallBytes
+	}
+	return 0
+}
+
+func (x *DataCodeStatus) GetSharedBytes() uint64 {
+	if x != nil {
+		return x.SharedBytes
+	}
+	return 0
+}
+
+func (x *DataCodeStatus) GetCompressedBytes() uint64 {
+	if x != nil {
+		return x.CompressedBytes
+	}
+	return 0
+}
+
+func (x *DataCodeStatus) GetReplicasBytes() uint64 {
+	if x != nil {
+		return x.ReplicasBytes
+	}
+	return 0
+}
+
+func (x *DataCodeStatus) GetObstacle() string {
+	if x != nil {
+		return x.Obstacle
+	}
+	return ""
+}
+
 type DataCopies struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Copies        uint32                 `protobuf:"varint,1,opt,name=copies,proto3" json:"copies,omitempty"`
@@ -6201,7 +6385,7 @@ type DataCopies struct {
 
 func (x *DataCopies) Reset() {
 	*x = DataCopies{}
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6213,7 +6397,7 @@ func (x *DataCopies) String() string {
 func (*DataCopies) ProtoMessage() {}
 
 func (x *DataCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6226,7 +6410,7 @@ func (x *DataCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCopies.ProtoReflect.Descriptor instead.
 func (*DataCopies) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{83}
+	return file_data_service_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *DataCopies) GetCopies() uint32 {
@@ -6272,7 +6456,7 @@ type DataStore struct {
 
 func (x *DataStore) Reset() {
 	*x = DataStore{}
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6284,7 +6468,7 @@ func (x *DataStore) String() string {
 func (*DataStore) ProtoMessage() {}
 
 func (x *DataStore) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6297,7 +6481,7 @@ func (x *DataStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStore.ProtoReflect.Descriptor instead.
 func (*DataStore) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{84}
+	return file_data_service_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *DataStore) GetNode() uint64 {
@@ -6362,7 +6546,7 @@ type DataCheckRequest struct {
 
 func (x *DataCheckRequest) Reset() {
 	*x = DataCheckRequest{}
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6374,7 +6558,7 @@ func (x *DataCheckRequest) String() string {
 func (*DataCheckRequest) ProtoMessage() {}
 
 func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6387,7 +6571,7 @@ func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckRequest.ProtoReflect.Descriptor instead.
 func (*DataCheckRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{85}
+	return file_data_service_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *DataCheckRequest) GetHeader() *Header {
@@ -6436,7 +6620,7 @@ type DataCheckReply struct {
 
 func (x *DataCheckReply) Reset() {
 	*x = DataCheckReply{}
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6448,7 +6632,7 @@ func (x *DataCheckReply) String() string {
 func (*DataCheckReply) ProtoMessage() {}
 
 func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6461,7 +6645,7 @@ func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckReply.ProtoReflect.Descriptor instead.
 func (*DataCheckReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{86}
+	return file_data_service_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *DataCheckReply) GetNext() []byte {
@@ -6497,7 +6681,7 @@ type DataFinding struct {
 
 func (x *DataFinding) Reset() {
 	*x = DataFinding{}
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6509,7 +6693,7 @@ func (x *DataFinding) String() string {
 func (*DataFinding) ProtoMessage() {}
 
 func (x *DataFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6522,7 +6706,7 @@ func (x *DataFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFinding.ProtoReflect.Descriptor instead.
 func (*DataFinding) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{87}
+	return file_data_service_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *DataFinding) GetWhat() string {
@@ -6571,7 +6755,7 @@ type DataFileLock struct {
 
 func (x *DataFileLock) Reset() {
 	*x = DataFileLock{}
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6583,7 +6767,7 @@ func (x *DataFileLock) String() string {
 func (*DataFileLock) ProtoMessage() {}
 
 func (x *DataFileLock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6596,7 +6780,7 @@ func (x *DataFileLock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFileLock.ProtoReflect.Descriptor instead.
 func (*DataFileLock) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{88}
+	return file_data_service_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *DataFileLock) GetIno() uint64 {
@@ -6692,7 +6876,7 @@ type DataLockRequest struct {
 
 func (x *DataLockRequest) Reset() {
 	*x = DataLockRequest{}
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6704,7 +6888,7 @@ func (x *DataLockRequest) String() string {
 func (*DataLockRequest) ProtoMessage() {}
 
 func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6717,7 +6901,7 @@ func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockRequest.ProtoReflect.Descriptor instead.
 func (*DataLockRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{89}
+	return file_data_service_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *DataLockRequest) GetHeader() *Header {
@@ -6837,7 +7021,7 @@ type DataLockProbe struct {
 
 func (x *DataLockProbe) Reset() {
 	*x = DataLockProbe{}
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6849,7 +7033,7 @@ func (x *DataLockProbe) String() string {
 func (*DataLockProbe) ProtoMessage() {}
 
 func (x *DataLockProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6862,7 +7046,7 @@ func (x *DataLockProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockProbe.ProtoReflect.Descriptor instead.
 func (*DataLockProbe) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{90}
+	return file_data_service_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *DataLockProbe) GetNumber() uint64 {
@@ -6903,7 +7087,7 @@ type DataLockReply struct {
 
 func (x *DataLockReply) Reset() {
 	*x = DataLockReply{}
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6915,7 +7099,7 @@ func (x *DataLockReply) String() string {
 func (*DataLockReply) ProtoMessage() {}
 
 func (x *DataLockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6928,7 +7112,7 @@ func (x *DataLockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockReply.ProtoReflect.Descriptor instead.
 func (*DataLockReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{91}
+	return file_data_service_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *DataLockReply) GetUnknown() bool {
@@ -7017,7 +7201,7 @@ type DataKeepLocksRequest struct {
 
 func (x *DataKeepLocksRequest) Reset() {
 	*x = DataKeepLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7029,7 +7213,7 @@ func (x *DataKeepLocksRequest) String() string {
 func (*DataKeepLocksRequest) ProtoMessage() {}
 
 func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7042,7 +7226,7 @@ func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{92}
+	return file_data_service_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *DataKeepLocksRequest) GetHeader() *Header {
@@ -7156,7 +7340,7 @@ type DataKeepLocksReply struct {
 
 func (x *DataKeepLocksReply) Reset() {
 	*x = DataKeepLocksReply{}
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7168,7 +7352,7 @@ func (x *DataKeepLocksReply) String() string {
 func (*DataKeepLocksReply) ProtoMessage() {}
 
 func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7181,7 +7365,7 @@ func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksReply.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{93}
+	return file_data_service_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *DataKeepLocksReply) GetEpoch() uint64 {
@@ -7229,7 +7413,7 @@ type DataLocksRequest struct {
 
 func (x *DataLocksRequest) Reset() {
 	*x = DataLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7241,7 +7425,7 @@ func (x *DataLocksRequest) String() string {
 func (*DataLocksRequest) ProtoMessage() {}
 
 func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7254,7 +7438,7 @@ func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{94}
+	return file_data_service_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *DataLocksRequest) GetHeader() *Header {
@@ -7283,7 +7467,7 @@ type DataLocksReply struct {
 
 func (x *DataLocksReply) Reset() {
 	*x = DataLocksReply{}
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7295,7 +7479,7 @@ func (x *DataLocksReply) String() string {
 func (*DataLocksReply) ProtoMessage() {}
 
 func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7308,7 +7492,7 @@ func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksReply.ProtoReflect.Descriptor instead.
 func (*DataLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{95}
+	return file_data_service_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *DataLocksReply) GetHeld() []*DataFileLock {
@@ -7356,7 +7540,7 @@ type BlockPutRequest struct {
 
 func (x *BlockPutRequest) Reset() {
 	*x = BlockPutRequest{}
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7368,7 +7552,7 @@ func (x *BlockPutRequest) String() string {
 func (*BlockPutRequest) ProtoMessage() {}
 
 func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7381,7 +7565,7 @@ func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutRequest.ProtoReflect.Descriptor instead.
 func (*BlockPutRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{96}
+	return file_data_service_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *BlockPutRequest) GetHeader() *Header {
@@ -7456,7 +7640,7 @@ type BlockPutReply struct {
 
 func (x *BlockPutReply) Reset() {
 	*x = BlockPutReply{}
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7468,7 +7652,7 @@ func (x *BlockPutReply) String() string {
 func (*BlockPutReply) ProtoMessage() {}
 
 func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7481,7 +7665,7 @@ func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutReply.ProtoReflect.Descriptor instead.
 func (*BlockPutReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{97}
+	return file_data_service_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *BlockPutReply) GetSynced() bool {
@@ -7498,6 +7682,8 @@ type BlockReadRequest struct {
 	Off      int64                  `protobuf:"varint,3,opt,name=off,proto3" json:"off,omitempty"`
 	Len      uint32                 `protobuf:"varint,4,opt,name=len,proto3" json:"len,omitempty"`
 	Verifies bool                   `protobuf:"varint,5,opt,name=verifies,proto3" json:"verifies,omitempty"` // the reader will verify by the sums, so the node need not
+	// Format 0.14: the entries of a coded block. The node, which must have one of the pieces, reads or decodes the bytes.
+	Pieces []uint64 `protobuf:"varint,6,rep,packed,name=pieces,proto3" json:"pieces,omitempty"`
 	// A worker names the file that has the block, and where.
 	Ino           uint64 `protobuf:"varint,50,opt,name=ino,proto3" json:"ino,omitempty"`
 	FileOff       int64  `protobuf:"varint,51,opt,name=file_off,json=fileOff,proto3" json:"file_off,omitempty"`
@@ -7508,7 +7694,7 @@ type BlockReadRequest struct {
 
 func (x *BlockReadRequest) Reset() {
 	*x = BlockReadRequest{}
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7520,7 +7706,7 @@ func (x *BlockReadRequest) String() string {
 func (*BlockReadRequest) ProtoMessage() {}
 
 func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7533,7 +7719,7 @@ func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadRequest.ProtoReflect.Descriptor instead.
 func (*BlockReadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{98}
+	return file_data_service_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *BlockReadRequest) GetHeader() *Header {
@@ -7571,6 +7757,13 @@ func (x *BlockReadRequest) GetVerifies() bool {
 	return false
 }
 
+func (x *BlockReadRequest) GetPieces() []uint64 {
+	if x != nil {
+		return x.Pieces
+	}
+	return nil
+}
+
 func (x *BlockReadRequest) GetIno() uint64 {
 	if x != nil {
 		return x.Ino
@@ -7602,7 +7795,7 @@ type BlockReadReply struct {
 
 func (x *BlockReadReply) Reset() {
 	*x = BlockReadReply{}
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7614,7 +7807,7 @@ func (x *BlockReadReply) String() string {
 func (*BlockReadReply) ProtoMessage() {}
 
 func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7627,7 +7820,7 @@ func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadReply.ProtoReflect.Descriptor instead.
 func (*BlockReadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{99}
+	return file_data_service_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *BlockReadReply) GetData() []byte {
@@ -7654,7 +7847,7 @@ type BlockDeleteRequest struct {
 
 func (x *BlockDeleteRequest) Reset() {
 	*x = BlockDeleteRequest{}
-	mi := &file_data_service_proto_msgTypes[100]
+	mi := &file_data_service_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7666,7 +7859,7 @@ func (x *BlockDeleteRequest) String() string {
 func (*BlockDeleteRequest) ProtoMessage() {}
 
 func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[100]
+	mi := &file_data_service_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7679,7 +7872,7 @@ func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteRequest.ProtoReflect.Descriptor instead.
 func (*BlockDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{100}
+	return file_data_service_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *BlockDeleteRequest) GetHeader() *Header {
@@ -7704,7 +7897,7 @@ type BlockDeleteReply struct {
 
 func (x *BlockDeleteReply) Reset() {
 	*x = BlockDeleteReply{}
-	mi := &file_data_service_proto_msgTypes[101]
+	mi := &file_data_service_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7716,7 +7909,7 @@ func (x *BlockDeleteReply) String() string {
 func (*BlockDeleteReply) ProtoMessage() {}
 
 func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[101]
+	mi := &file_data_service_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7729,7 +7922,7 @@ func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteReply.ProtoReflect.Descriptor instead.
 func (*BlockDeleteReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{101}
+	return file_data_service_proto_rawDescGZIP(), []int{102}
 }
 
 type BlockSyncRequest struct {
@@ -7741,7 +7934,7 @@ type BlockSyncRequest struct {
 
 func (x *BlockSyncRequest) Reset() {
 	*x = BlockSyncRequest{}
-	mi := &file_data_service_proto_msgTypes[102]
+	mi := &file_data_service_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7753,7 +7946,7 @@ func (x *BlockSyncRequest) String() string {
 func (*BlockSyncRequest) ProtoMessage() {}
 
 func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[102]
+	mi := &file_data_service_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7766,7 +7959,7 @@ func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncRequest.ProtoReflect.Descriptor instead.
 func (*BlockSyncRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{102}
+	return file_data_service_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *BlockSyncRequest) GetHeader() *Header {
@@ -7784,7 +7977,7 @@ type BlockSyncReply struct {
 
 func (x *BlockSyncReply) Reset() {
 	*x = BlockSyncReply{}
-	mi := &file_data_service_proto_msgTypes[103]
+	mi := &file_data_service_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7796,7 +7989,7 @@ func (x *BlockSyncReply) String() string {
 func (*BlockSyncReply) ProtoMessage() {}
 
 func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[103]
+	mi := &file_data_service_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7809,7 +8002,7 @@ func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncReply.ProtoReflect.Descriptor instead.
 func (*BlockSyncReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{103}
+	return file_data_service_proto_rawDescGZIP(), []int{104}
 }
 
 type BlockSpaceRequest struct {
@@ -7821,7 +8014,7 @@ type BlockSpaceRequest struct {
 
 func (x *BlockSpaceRequest) Reset() {
 	*x = BlockSpaceRequest{}
-	mi := &file_data_service_proto_msgTypes[104]
+	mi := &file_data_service_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7833,7 +8026,7 @@ func (x *BlockSpaceRequest) String() string {
 func (*BlockSpaceRequest) ProtoMessage() {}
 
 func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[104]
+	mi := &file_data_service_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7846,7 +8039,7 @@ func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceRequest.ProtoReflect.Descriptor instead.
 func (*BlockSpaceRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{104}
+	return file_data_service_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *BlockSpaceRequest) GetHeader() *Header {
@@ -7868,7 +8061,7 @@ type BlockSpaceReply struct {
 
 func (x *BlockSpaceReply) Reset() {
 	*x = BlockSpaceReply{}
-	mi := &file_data_service_proto_msgTypes[105]
+	mi := &file_data_service_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7880,7 +8073,7 @@ func (x *BlockSpaceReply) String() string {
 func (*BlockSpaceReply) ProtoMessage() {}
 
 func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[105]
+	mi := &file_data_service_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7893,7 +8086,7 @@ func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceReply.ProtoReflect.Descriptor instead.
 func (*BlockSpaceReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{105}
+	return file_data_service_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *BlockSpaceReply) GetFree() int64 {
@@ -7934,7 +8127,7 @@ type BlockHaveRequest struct {
 
 func (x *BlockHaveRequest) Reset() {
 	*x = BlockHaveRequest{}
-	mi := &file_data_service_proto_msgTypes[106]
+	mi := &file_data_service_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7946,7 +8139,7 @@ func (x *BlockHaveRequest) String() string {
 func (*BlockHaveRequest) ProtoMessage() {}
 
 func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[106]
+	mi := &file_data_service_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7959,7 +8152,7 @@ func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveRequest.ProtoReflect.Descriptor instead.
 func (*BlockHaveRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{106}
+	return file_data_service_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *BlockHaveRequest) GetHeader() *Header {
@@ -7985,7 +8178,7 @@ type BlockHaveReply struct {
 
 func (x *BlockHaveReply) Reset() {
 	*x = BlockHaveReply{}
-	mi := &file_data_service_proto_msgTypes[107]
+	mi := &file_data_service_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7997,7 +8190,7 @@ func (x *BlockHaveReply) String() string {
 func (*BlockHaveReply) ProtoMessage() {}
 
 func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[107]
+	mi := &file_data_service_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8010,7 +8203,7 @@ func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveReply.ProtoReflect.Descriptor instead.
 func (*BlockHaveReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{107}
+	return file_data_service_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *BlockHaveReply) GetSizes() []uint32 {
@@ -8030,7 +8223,7 @@ type BlockFetchRequest struct {
 
 func (x *BlockFetchRequest) Reset() {
 	*x = BlockFetchRequest{}
-	mi := &file_data_service_proto_msgTypes[108]
+	mi := &file_data_service_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8042,7 +8235,7 @@ func (x *BlockFetchRequest) String() string {
 func (*BlockFetchRequest) ProtoMessage() {}
 
 func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[108]
+	mi := &file_data_service_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8055,7 +8248,7 @@ func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchRequest.ProtoReflect.Descriptor instead.
 func (*BlockFetchRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{108}
+	return file_data_service_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *BlockFetchRequest) GetHeader() *Header {
@@ -8076,7 +8269,9 @@ type BlockFetch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Block         []byte                 `protobuf:"bytes,1,opt,name=block,proto3" json:"block,omitempty"`
 	Size          uint32                 `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`
-	Nodes         []uint64               `protobuf:"varint,3,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`         // to fetch it from, best first
+	Nodes         []uint64               `protobuf:"varint,3,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`     // to fetch it from, best first
+	Deliver       []uint64               `protobuf:"varint,4,rep,packed,name=deliver,proto3" json:"deliver,omitempty"` // format 0.14: see file.Fetch
+	Copies        uint32                 `protobuf:"varint,5,opt,name=copies,proto3" json:"copies,omitempty"`
 	Uncompressed  bool                   `protobuf:"varint,40,opt,name=uncompressed,proto3" json:"uncompressed,omitempty"` // store it as it is
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8084,7 +8279,7 @@ type BlockFetch struct {
 
 func (x *BlockFetch) Reset() {
 	*x = BlockFetch{}
-	mi := &file_data_service_proto_msgTypes[109]
+	mi := &file_data_service_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8096,7 +8291,7 @@ func (x *BlockFetch) String() string {
 func (*BlockFetch) ProtoMessage() {}
 
 func (x *BlockFetch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[109]
+	mi := &file_data_service_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8109,7 +8304,7 @@ func (x *BlockFetch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetch.ProtoReflect.Descriptor instead.
 func (*BlockFetch) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{109}
+	return file_data_service_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *BlockFetch) GetBlock() []byte {
@@ -8133,6 +8328,20 @@ func (x *BlockFetch) GetNodes() []uint64 {
 	return nil
 }
 
+func (x *BlockFetch) GetDeliver() []uint64 {
+	if x != nil {
+		return x.Deliver
+	}
+	return nil
+}
+
+func (x *BlockFetch) GetCopies() uint32 {
+	if x != nil {
+		return x.Copies
+	}
+	return 0
+}
+
 func (x *BlockFetch) GetUncompressed() bool {
 	if x != nil {
 		return x.Uncompressed
@@ -8149,7 +8358,7 @@ type BlockFetchReply struct {
 
 func (x *BlockFetchReply) Reset() {
 	*x = BlockFetchReply{}
-	mi := &file_data_service_proto_msgTypes[110]
+	mi := &file_data_service_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8161,7 +8370,7 @@ func (x *BlockFetchReply) String() string {
 func (*BlockFetchReply) ProtoMessage() {}
 
 func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[110]
+	mi := &file_data_service_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8174,7 +8383,7 @@ func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchReply.ProtoReflect.Descriptor instead.
 func (*BlockFetchReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{110}
+	return file_data_service_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *BlockFetchReply) GetBlocks() []*BlockFetched {
@@ -8194,7 +8403,7 @@ type BlockFetched struct {
 
 func (x *BlockFetched) Reset() {
 	*x = BlockFetched{}
-	mi := &file_data_service_proto_msgTypes[111]
+	mi := &file_data_service_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8206,7 +8415,7 @@ func (x *BlockFetched) String() string {
 func (*BlockFetched) ProtoMessage() {}
 
 func (x *BlockFetched) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[111]
+	mi := &file_data_service_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8219,7 +8428,7 @@ func (x *BlockFetched) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetched.ProtoReflect.Descriptor instead.
 func (*BlockFetched) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{111}
+	return file_data_service_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *BlockFetched) GetKind() int32 {
@@ -8246,7 +8455,7 @@ type BlockVerifyRequest struct {
 
 func (x *BlockVerifyRequest) Reset() {
 	*x = BlockVerifyRequest{}
-	mi := &file_data_service_proto_msgTypes[112]
+	mi := &file_data_service_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8258,7 +8467,7 @@ func (x *BlockVerifyRequest) String() string {
 func (*BlockVerifyRequest) ProtoMessage() {}
 
 func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[112]
+	mi := &file_data_service_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8271,7 +8480,7 @@ func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyRequest.ProtoReflect.Descriptor instead.
 func (*BlockVerifyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{112}
+	return file_data_service_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *BlockVerifyRequest) GetHeader() *Header {
@@ -8297,7 +8506,7 @@ type BlockVerifyReply struct {
 
 func (x *BlockVerifyReply) Reset() {
 	*x = BlockVerifyReply{}
-	mi := &file_data_service_proto_msgTypes[113]
+	mi := &file_data_service_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8309,7 +8518,7 @@ func (x *BlockVerifyReply) String() string {
 func (*BlockVerifyReply) ProtoMessage() {}
 
 func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[113]
+	mi := &file_data_service_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8322,7 +8531,7 @@ func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyReply.ProtoReflect.Descriptor instead.
 func (*BlockVerifyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{113}
+	return file_data_service_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *BlockVerifyReply) GetKinds() []int32 {
@@ -8343,7 +8552,7 @@ type BlockListRequest struct {
 
 func (x *BlockListRequest) Reset() {
 	*x = BlockListRequest{}
-	mi := &file_data_service_proto_msgTypes[114]
+	mi := &file_data_service_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8355,7 +8564,7 @@ func (x *BlockListRequest) String() string {
 func (*BlockListRequest) ProtoMessage() {}
 
 func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[114]
+	mi := &file_data_service_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8368,7 +8577,7 @@ func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListRequest.ProtoReflect.Descriptor instead.
 func (*BlockListRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{114}
+	return file_data_service_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *BlockListRequest) GetHeader() *Header {
@@ -8402,7 +8611,7 @@ type BlockListReply struct {
 
 func (x *BlockListReply) Reset() {
 	*x = BlockListReply{}
-	mi := &file_data_service_proto_msgTypes[115]
+	mi := &file_data_service_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8414,7 +8623,7 @@ func (x *BlockListReply) String() string {
 func (*BlockListReply) ProtoMessage() {}
 
 func (x *BlockListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[115]
+	mi := &file_data_service_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8427,7 +8636,7 @@ func (x *BlockListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListReply.ProtoReflect.Descriptor instead.
 func (*BlockListReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{115}
+	return file_data_service_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *BlockListReply) GetBlocks() [][]byte {
@@ -8453,7 +8662,7 @@ type BlockCollectRequest struct {
 
 func (x *BlockCollectRequest) Reset() {
 	*x = BlockCollectRequest{}
-	mi := &file_data_service_proto_msgTypes[116]
+	mi := &file_data_service_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8465,7 +8674,7 @@ func (x *BlockCollectRequest) String() string {
 func (*BlockCollectRequest) ProtoMessage() {}
 
 func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[116]
+	mi := &file_data_service_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8478,7 +8687,7 @@ func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectRequest.ProtoReflect.Descriptor instead.
 func (*BlockCollectRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{116}
+	return file_data_service_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *BlockCollectRequest) GetHeader() *Header {
@@ -8497,7 +8706,7 @@ type BlockCollectReply struct {
 
 func (x *BlockCollectReply) Reset() {
 	*x = BlockCollectReply{}
-	mi := &file_data_service_proto_msgTypes[117]
+	mi := &file_data_service_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8509,7 +8718,7 @@ func (x *BlockCollectReply) String() string {
 func (*BlockCollectReply) ProtoMessage() {}
 
 func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[117]
+	mi := &file_data_service_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8522,7 +8731,7 @@ func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectReply.ProtoReflect.Descriptor instead.
 func (*BlockCollectReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{117}
+	return file_data_service_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *BlockCollectReply) GetDeleted() int64 {
@@ -8554,7 +8763,7 @@ type DataPermitRequest struct {
 
 func (x *DataPermitRequest) Reset() {
 	*x = DataPermitRequest{}
-	mi := &file_data_service_proto_msgTypes[118]
+	mi := &file_data_service_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8566,7 +8775,7 @@ func (x *DataPermitRequest) String() string {
 func (*DataPermitRequest) ProtoMessage() {}
 
 func (x *DataPermitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[118]
+	mi := &file_data_service_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8579,7 +8788,7 @@ func (x *DataPermitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPermitRequest.ProtoReflect.Descriptor instead.
 func (*DataPermitRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{118}
+	return file_data_service_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *DataPermitRequest) GetHeader() *Header {
@@ -8681,7 +8890,7 @@ type DataPermitReply struct {
 
 func (x *DataPermitReply) Reset() {
 	*x = DataPermitReply{}
-	mi := &file_data_service_proto_msgTypes[119]
+	mi := &file_data_service_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8693,7 +8902,7 @@ func (x *DataPermitReply) String() string {
 func (*DataPermitReply) ProtoMessage() {}
 
 func (x *DataPermitReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[119]
+	mi := &file_data_service_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8706,7 +8915,7 @@ func (x *DataPermitReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPermitReply.ProtoReflect.Descriptor instead.
 func (*DataPermitReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{119}
+	return file_data_service_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *DataPermitReply) GetPath() []byte {
@@ -8760,7 +8969,7 @@ type DataAncestorsReply struct {
 
 func (x *DataAncestorsReply) Reset() {
 	*x = DataAncestorsReply{}
-	mi := &file_data_service_proto_msgTypes[120]
+	mi := &file_data_service_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8772,7 +8981,7 @@ func (x *DataAncestorsReply) String() string {
 func (*DataAncestorsReply) ProtoMessage() {}
 
 func (x *DataAncestorsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[120]
+	mi := &file_data_service_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8785,7 +8994,7 @@ func (x *DataAncestorsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAncestorsReply.ProtoReflect.Descriptor instead.
 func (*DataAncestorsReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{120}
+	return file_data_service_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *DataAncestorsReply) GetInodes() [][]byte {
@@ -9292,7 +9501,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1d\n" +
 	"\n" +
 	"no_recount\x18\x02 \x01(\bR\tnoRecount\x12\x12\n" +
-	"\x04lost\x18\x03 \x01(\bR\x04lost\"\xbf\x05\n" +
+	"\x04lost\x18\x03 \x01(\bR\x04lost\"\xec\x05\n" +
 	"\rDataCareReply\x12\x16\n" +
 	"\x06blocks\x18\x01 \x01(\x04R\x06blocks\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12)\n" +
@@ -9325,7 +9534,31 @@ const file_data_service_proto_rawDesc = "" +
 	"\n" +
 	"left_bytes\x18\x1f \x01(\x04R\tleftBytes\x12\x1d\n" +
 	"\n" +
-	"stalled_ms\x18  \x01(\x03R\tstalledMs\"s\n" +
+	"stalled_ms\x18  \x01(\x03R\tstalledMs\x12+\n" +
+	"\x05codes\x18! \x03(\v2\x15.dc.v1.DataCodeStatusR\x05codes\"\x8b\x04\n" +
+	"\x0eDataCodeStatus\x12\x12\n" +
+	"\x04code\x18\x01 \x01(\tR\x04code\x12\x16\n" +
+	"\x06blocks\x18\x02 \x01(\x04R\x06blocks\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x1f\n" +
+	"\vpiece_bytes\x18\x04 \x01(\x04R\n" +
+	"pieceBytes\x12\x1d\n" +
+	"\n" +
+	"copy_bytes\x18\x05 \x01(\x04R\tcopyBytes\x12\x14\n" +
+	"\x05spare\x18\x06 \x03(\x04R\x05spare\x12\x14\n" +
+	"\x05short\x18\a \x01(\x04R\x05short\x12\x14\n" +
+	"\x05stuck\x18\b \x01(\x04R\x05stuck\x12\x18\n" +
+	"\acrowded\x18\t \x01(\x04R\acrowded\x12#\n" +
+	"\rleaving_bytes\x18\n" +
+	" \x01(\x04R\fleavingBytes\x12#\n" +
+	"\rwaiting_bytes\x18\v \x01(\x04R\fwaitingBytes\x12\x1f\n" +
+	"\vyoung_bytes\x18\f \x01(\x04R\n" +
+	"youngBytes\x12\x1f\n" +
+	"\vsmall_bytes\x18\r \x01(\x04R\n" +
+	"smallBytes\x12!\n" +
+	"\fshared_bytes\x18\x0e \x01(\x04R\vsharedBytes\x12)\n" +
+	"\x10compressed_bytes\x18\x0f \x01(\x04R\x0fcompressedBytes\x12%\n" +
+	"\x0ereplicas_bytes\x18\x10 \x01(\x04R\rreplicasBytes\x12\x1a\n" +
+	"\bobstacle\x18\x11 \x01(\tR\bobstacle\"s\n" +
 	"\n" +
 	"DataCopies\x12\x16\n" +
 	"\x06copies\x18\x01 \x01(\rR\x06copies\x12\x16\n" +
@@ -9444,13 +9677,14 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04sync\x18\b \x01(\bR\x04sync\x12\"\n" +
 	"\funcompressed\x18( \x01(\bR\funcompressed\"'\n" +
 	"\rBlockPutReply\x12\x16\n" +
-	"\x06synced\x18\x01 \x01(\bR\x06synced\"\xd8\x01\n" +
+	"\x06synced\x18\x01 \x01(\bR\x06synced\"\xf0\x01\n" +
 	"\x10BlockReadRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05block\x18\x02 \x01(\fR\x05block\x12\x10\n" +
 	"\x03off\x18\x03 \x01(\x03R\x03off\x12\x10\n" +
 	"\x03len\x18\x04 \x01(\rR\x03len\x12\x1a\n" +
-	"\bverifies\x18\x05 \x01(\bR\bverifies\x12\x10\n" +
+	"\bverifies\x18\x05 \x01(\bR\bverifies\x12\x16\n" +
+	"\x06pieces\x18\x06 \x03(\x04R\x06pieces\x12\x10\n" +
 	"\x03ino\x182 \x01(\x04R\x03ino\x12\x19\n" +
 	"\bfile_off\x183 \x01(\x03R\afileOff\x12\x1a\n" +
 	"\bsnapshot\x184 \x01(\x04R\bsnapshot\"8\n" +
@@ -9478,12 +9712,14 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05sizes\x18\x01 \x03(\rR\x05sizes\"e\n" +
 	"\x11BlockFetchRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12)\n" +
-	"\x06blocks\x18\x02 \x03(\v2\x11.dc.v1.BlockFetchR\x06blocks\"p\n" +
+	"\x06blocks\x18\x02 \x03(\v2\x11.dc.v1.BlockFetchR\x06blocks\"\xa2\x01\n" +
 	"\n" +
 	"BlockFetch\x12\x14\n" +
 	"\x05block\x18\x01 \x01(\fR\x05block\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\rR\x04size\x12\x14\n" +
-	"\x05nodes\x18\x03 \x03(\x04R\x05nodes\x12\"\n" +
+	"\x05nodes\x18\x03 \x03(\x04R\x05nodes\x12\x18\n" +
+	"\adeliver\x18\x04 \x03(\x04R\adeliver\x12\x16\n" +
+	"\x06copies\x18\x05 \x01(\rR\x06copies\x12\"\n" +
 	"\funcompressed\x18( \x01(\bR\funcompressed\">\n" +
 	"\x0fBlockFetchReply\x12+\n" +
 	"\x06blocks\x18\x01 \x03(\v2\x13.dc.v1.BlockFetchedR\x06blocks\"4\n" +
@@ -9633,7 +9869,7 @@ func file_data_service_proto_rawDescGZIP() []byte {
 }
 
 var file_data_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 121)
+var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 122)
 var file_data_service_proto_goTypes = []any{
 	(DataLockOp)(0),                   // 0: dc.v1.DataLockOp
 	(*DataAttr)(nil),                  // 1: dc.v1.DataAttr
@@ -9719,86 +9955,87 @@ var file_data_service_proto_goTypes = []any{
 	(*DataLastCopyReply)(nil),         // 81: dc.v1.DataLastCopyReply
 	(*DataCareRequest)(nil),           // 82: dc.v1.DataCareRequest
 	(*DataCareReply)(nil),             // 83: dc.v1.DataCareReply
-	(*DataCopies)(nil),                // 84: dc.v1.DataCopies
-	(*DataStore)(nil),                 // 85: dc.v1.DataStore
-	(*DataCheckRequest)(nil),          // 86: dc.v1.DataCheckRequest
-	(*DataCheckReply)(nil),            // 87: dc.v1.DataCheckReply
-	(*DataFinding)(nil),               // 88: dc.v1.DataFinding
-	(*DataFileLock)(nil),              // 89: dc.v1.DataFileLock
-	(*DataLockRequest)(nil),           // 90: dc.v1.DataLockRequest
-	(*DataLockProbe)(nil),             // 91: dc.v1.DataLockProbe
-	(*DataLockReply)(nil),             // 92: dc.v1.DataLockReply
-	(*DataKeepLocksRequest)(nil),      // 93: dc.v1.DataKeepLocksRequest
-	(*DataKeepLocksReply)(nil),        // 94: dc.v1.DataKeepLocksReply
-	(*DataLocksRequest)(nil),          // 95: dc.v1.DataLocksRequest
-	(*DataLocksReply)(nil),            // 96: dc.v1.DataLocksReply
-	(*BlockPutRequest)(nil),           // 97: dc.v1.BlockPutRequest
-	(*BlockPutReply)(nil),             // 98: dc.v1.BlockPutReply
-	(*BlockReadRequest)(nil),          // 99: dc.v1.BlockReadRequest
-	(*BlockReadReply)(nil),            // 100: dc.v1.BlockReadReply
-	(*BlockDeleteRequest)(nil),        // 101: dc.v1.BlockDeleteRequest
-	(*BlockDeleteReply)(nil),          // 102: dc.v1.BlockDeleteReply
-	(*BlockSyncRequest)(nil),          // 103: dc.v1.BlockSyncRequest
-	(*BlockSyncReply)(nil),            // 104: dc.v1.BlockSyncReply
-	(*BlockSpaceRequest)(nil),         // 105: dc.v1.BlockSpaceRequest
-	(*BlockSpaceReply)(nil),           // 106: dc.v1.BlockSpaceReply
-	(*BlockHaveRequest)(nil),          // 107: dc.v1.BlockHaveRequest
-	(*BlockHaveReply)(nil),            // 108: dc.v1.BlockHaveReply
-	(*BlockFetchRequest)(nil),         // 109: dc.v1.BlockFetchRequest
-	(*BlockFetch)(nil),                // 110: dc.v1.BlockFetch
-	(*BlockFetchReply)(nil),           // 111: dc.v1.BlockFetchReply
-	(*BlockFetched)(nil),              // 112: dc.v1.BlockFetched
-	(*BlockVerifyRequest)(nil),        // 113: dc.v1.BlockVerifyRequest
-	(*BlockVerifyReply)(nil),          // 114: dc.v1.BlockVerifyReply
-	(*BlockListRequest)(nil),          // 115: dc.v1.BlockListRequest
-	(*BlockListReply)(nil),            // 116: dc.v1.BlockListReply
-	(*BlockCollectRequest)(nil),       // 117: dc.v1.BlockCollectRequest
-	(*BlockCollectReply)(nil),         // 118: dc.v1.BlockCollectReply
-	(*DataPermitRequest)(nil),         // 119: dc.v1.DataPermitRequest
-	(*DataPermitReply)(nil),           // 120: dc.v1.DataPermitReply
-	(*DataAncestorsReply)(nil),        // 121: dc.v1.DataAncestorsReply
-	(*DataSettings)(nil),              // 122: dc.v1.DataSettings
-	(*command.DataDisk)(nil),          // 123: dc.command.v1.DataDisk
-	(*Header)(nil),                    // 124: dc.v1.Header
-	(*command.DataDiskChange)(nil),    // 125: dc.command.v1.DataDiskChange
-	(*DataChangesRequest)(nil),        // 126: dc.v1.DataChangesRequest
-	(*DataCloneTreeRequest)(nil),      // 127: dc.v1.DataCloneTreeRequest
-	(*DataSnapshotRequest)(nil),       // 128: dc.v1.DataSnapshotRequest
-	(*DataReadSnapshotRequest)(nil),   // 129: dc.v1.DataReadSnapshotRequest
-	(*DataSnapshotStepRequest)(nil),   // 130: dc.v1.DataSnapshotStepRequest
-	(*DataConfigureRequest)(nil),      // 131: dc.v1.DataConfigureRequest
-	(*DataDelegateRequest)(nil),       // 132: dc.v1.DataDelegateRequest
-	(*DataKeepDelegationRequest)(nil), // 133: dc.v1.DataKeepDelegationRequest
-	(*DataWriteBackRequest)(nil),      // 134: dc.v1.DataWriteBackRequest
-	(*DataChangesReply)(nil),          // 135: dc.v1.DataChangesReply
-	(*DataCloneTreeReply)(nil),        // 136: dc.v1.DataCloneTreeReply
-	(*DataSnapshotReply)(nil),         // 137: dc.v1.DataSnapshotReply
-	(*DataSnapshotStepReply)(nil),     // 138: dc.v1.DataSnapshotStepReply
-	(*DataQuotaReply)(nil),            // 139: dc.v1.DataQuotaReply
-	(*DataDelegateReply)(nil),         // 140: dc.v1.DataDelegateReply
-	(*DataKeepDelegationReply)(nil),   // 141: dc.v1.DataKeepDelegationReply
-	(*DataWriteBackReply)(nil),        // 142: dc.v1.DataWriteBackReply
+	(*DataCodeStatus)(nil),            // 84: dc.v1.DataCodeStatus
+	(*DataCopies)(nil),                // 85: dc.v1.DataCopies
+	(*DataStore)(nil),                 // 86: dc.v1.DataStore
+	(*DataCheckRequest)(nil),          // 87: dc.v1.DataCheckRequest
+	(*DataCheckReply)(nil),            // 88: dc.v1.DataCheckReply
+	(*DataFinding)(nil),               // 89: dc.v1.DataFinding
+	(*DataFileLock)(nil),              // 90: dc.v1.DataFileLock
+	(*DataLockRequest)(nil),           // 91: dc.v1.DataLockRequest
+	(*DataLockProbe)(nil),             // 92: dc.v1.DataLockProbe
+	(*DataLockReply)(nil),             // 93: dc.v1.DataLockReply
+	(*DataKeepLocksRequest)(nil),      // 94: dc.v1.DataKeepLocksRequest
+	(*DataKeepLocksReply)(nil),        // 95: dc.v1.DataKeepLocksReply
+	(*DataLocksRequest)(nil),          // 96: dc.v1.DataLocksRequest
+	(*DataLocksReply)(nil),            // 97: dc.v1.DataLocksReply
+	(*BlockPutRequest)(nil),           // 98: dc.v1.BlockPutRequest
+	(*BlockPutReply)(nil),             // 99: dc.v1.BlockPutReply
+	(*BlockReadRequest)(nil),          // 100: dc.v1.BlockReadRequest
+	(*BlockReadReply)(nil),            // 101: dc.v1.BlockReadReply
+	(*BlockDeleteRequest)(nil),        // 102: dc.v1.BlockDeleteRequest
+	(*BlockDeleteReply)(nil),          // 103: dc.v1.BlockDeleteReply
+	(*BlockSyncRequest)(nil),          // 104: dc.v1.BlockSyncRequest
+	(*BlockSyncReply)(nil),            // 105: dc.v1.BlockSyncReply
+	(*BlockSpaceRequest)(nil),         // 106: dc.v1.BlockSpaceRequest
+	(*BlockSpaceReply)(nil),           // 107: dc.v1.BlockSpaceReply
+	(*BlockHaveRequest)(nil),          // 108: dc.v1.BlockHaveRequest
+	(*BlockHaveReply)(nil),            // 109: dc.v1.BlockHaveReply
+	(*BlockFetchRequest)(nil),         // 110: dc.v1.BlockFetchRequest
+	(*BlockFetch)(nil),                // 111: dc.v1.BlockFetch
+	(*BlockFetchReply)(nil),           // 112: dc.v1.BlockFetchReply
+	(*BlockFetched)(nil),              // 113: dc.v1.BlockFetched
+	(*BlockVerifyRequest)(nil),        // 114: dc.v1.BlockVerifyRequest
+	(*BlockVerifyReply)(nil),          // 115: dc.v1.BlockVerifyReply
+	(*BlockListRequest)(nil),          // 116: dc.v1.BlockListRequest
+	(*BlockListReply)(nil),            // 117: dc.v1.BlockListReply
+	(*BlockCollectRequest)(nil),       // 118: dc.v1.BlockCollectRequest
+	(*BlockCollectReply)(nil),         // 119: dc.v1.BlockCollectReply
+	(*DataPermitRequest)(nil),         // 120: dc.v1.DataPermitRequest
+	(*DataPermitReply)(nil),           // 121: dc.v1.DataPermitReply
+	(*DataAncestorsReply)(nil),        // 122: dc.v1.DataAncestorsReply
+	(*DataSettings)(nil),              // 123: dc.v1.DataSettings
+	(*command.DataDisk)(nil),          // 124: dc.command.v1.DataDisk
+	(*Header)(nil),                    // 125: dc.v1.Header
+	(*command.DataDiskChange)(nil),    // 126: dc.command.v1.DataDiskChange
+	(*DataChangesRequest)(nil),        // 127: dc.v1.DataChangesRequest
+	(*DataCloneTreeRequest)(nil),      // 128: dc.v1.DataCloneTreeRequest
+	(*DataSnapshotRequest)(nil),       // 129: dc.v1.DataSnapshotRequest
+	(*DataReadSnapshotRequest)(nil),   // 130: dc.v1.DataReadSnapshotRequest
+	(*DataSnapshotStepRequest)(nil),   // 131: dc.v1.DataSnapshotStepRequest
+	(*DataConfigureRequest)(nil),      // 132: dc.v1.DataConfigureRequest
+	(*DataDelegateRequest)(nil),       // 133: dc.v1.DataDelegateRequest
+	(*DataKeepDelegationRequest)(nil), // 134: dc.v1.DataKeepDelegationRequest
+	(*DataWriteBackRequest)(nil),      // 135: dc.v1.DataWriteBackRequest
+	(*DataChangesReply)(nil),          // 136: dc.v1.DataChangesReply
+	(*DataCloneTreeReply)(nil),        // 137: dc.v1.DataCloneTreeReply
+	(*DataSnapshotReply)(nil),         // 138: dc.v1.DataSnapshotReply
+	(*DataSnapshotStepReply)(nil),     // 139: dc.v1.DataSnapshotStepReply
+	(*DataQuotaReply)(nil),            // 140: dc.v1.DataQuotaReply
+	(*DataDelegateReply)(nil),         // 141: dc.v1.DataDelegateReply
+	(*DataKeepDelegationReply)(nil),   // 142: dc.v1.DataKeepDelegationReply
+	(*DataWriteBackReply)(nil),        // 143: dc.v1.DataWriteBackReply
 }
 var file_data_service_proto_depIdxs = []int32{
-	122, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
-	123, // 1: dc.v1.DataAttr.disk:type_name -> dc.command.v1.DataDisk
+	123, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
+	124, // 1: dc.v1.DataAttr.disk:type_name -> dc.command.v1.DataDisk
 	1,   // 2: dc.v1.DataAttrReply.attr:type_name -> dc.v1.DataAttr
 	3,   // 3: dc.v1.DataAttrReply.grant:type_name -> dc.v1.DataGrant
 	1,   // 4: dc.v1.DataAttrReply.fresh:type_name -> dc.v1.DataAttr
-	124, // 5: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
+	125, // 5: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
 	7,   // 6: dc.v1.DataLeasesRequest.released:type_name -> dc.v1.DataClaim
-	124, // 7: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
-	124, // 8: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
+	125, // 7: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
+	125, // 8: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
 	7,   // 9: dc.v1.DataLeasesReply.recalled:type_name -> dc.v1.DataClaim
-	124, // 10: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
-	124, // 11: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
-	124, // 12: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
-	124, // 13: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
+	125, // 10: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
+	125, // 11: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
+	125, // 12: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
+	125, // 13: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
 	1,   // 14: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
 	14,  // 15: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
 	3,   // 16: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
 	16,  // 17: dc.v1.DataContentReply.ahead:type_name -> dc.v1.DataContentReply
-	124, // 18: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
+	125, // 18: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
 	1,   // 19: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
 	18,  // 20: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
 	3,   // 21: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
@@ -9806,240 +10043,241 @@ var file_data_service_proto_depIdxs = []int32{
 	18,  // 23: dc.v1.DataReadSnapshotReply.entries:type_name -> dc.v1.DataEntry
 	16,  // 24: dc.v1.DataReadSnapshotReply.content:type_name -> dc.v1.DataContentReply
 	3,   // 25: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
-	124, // 26: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
-	124, // 27: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
-	124, // 28: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
+	125, // 26: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
+	125, // 27: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
+	125, // 28: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
 	28,  // 29: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
 	29,  // 30: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
-	124, // 31: dc.v1.DataSplitRequest.header:type_name -> dc.v1.Header
-	124, // 32: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
+	125, // 31: dc.v1.DataSplitRequest.header:type_name -> dc.v1.Header
+	125, // 32: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
 	29,  // 33: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
-	124, // 34: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
-	124, // 35: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
-	124, // 36: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
-	124, // 37: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
-	124, // 38: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
-	124, // 39: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
+	125, // 34: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
+	125, // 35: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
+	125, // 36: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
+	125, // 37: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
+	125, // 38: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
+	125, // 39: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
 	44,  // 40: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
 	48,  // 41: dc.v1.DataReclaimableReply.shared:type_name -> dc.v1.DataSharedSpace
 	44,  // 42: dc.v1.DataReclaimableReply.rest:type_name -> dc.v1.DataStop
-	124, // 43: dc.v1.DataWrittenRequest.header:type_name -> dc.v1.Header
+	125, // 43: dc.v1.DataWrittenRequest.header:type_name -> dc.v1.Header
 	51,  // 44: dc.v1.DataWrittenReply.ranges:type_name -> dc.v1.DataRange
 	46,  // 45: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
 	44,  // 46: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
-	124, // 47: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
-	124, // 48: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
+	125, // 47: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
+	125, // 48: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
 	56,  // 49: dc.v1.DataMakeRequest.fill:type_name -> dc.v1.DataFill
-	124, // 50: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
-	124, // 51: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
+	125, // 50: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
+	125, // 51: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
 	58,  // 52: dc.v1.DataUnlinkRequest.discard:type_name -> dc.v1.DataDiscard
-	124, // 53: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
+	125, // 53: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
 	58,  // 54: dc.v1.DataRenameRequest.discard:type_name -> dc.v1.DataDiscard
-	124, // 55: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
-	124, // 56: dc.v1.DataChangeDiskRequest.header:type_name -> dc.v1.Header
-	125, // 57: dc.v1.DataChangeDiskRequest.change:type_name -> dc.command.v1.DataDiskChange
-	124, // 58: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
+	125, // 55: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
+	125, // 56: dc.v1.DataChangeDiskRequest.header:type_name -> dc.v1.Header
+	126, // 57: dc.v1.DataChangeDiskRequest.change:type_name -> dc.command.v1.DataDiskChange
+	125, // 58: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
 	62,  // 59: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
 	63,  // 60: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
-	124, // 61: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
+	125, // 61: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
 	62,  // 62: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
-	124, // 63: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
-	124, // 64: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
-	124, // 65: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
-	124, // 66: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
-	124, // 67: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
+	125, // 63: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
+	125, // 64: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
+	125, // 65: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
+	125, // 66: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
+	125, // 67: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
 	76,  // 68: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
-	124, // 69: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
+	125, // 69: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
 	78,  // 70: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
-	124, // 71: dc.v1.DataLastCopyRequest.header:type_name -> dc.v1.Header
-	124, // 72: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
-	84,  // 73: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
-	85,  // 74: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
+	125, // 71: dc.v1.DataLastCopyRequest.header:type_name -> dc.v1.Header
+	125, // 72: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
+	85,  // 73: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
+	86,  // 74: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
 	35,  // 75: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
-	124, // 76: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
-	88,  // 77: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
-	124, // 78: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
-	0,   // 79: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
-	89,  // 80: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
-	89,  // 81: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
-	89,  // 82: dc.v1.DataLockProbe.wanted:type_name -> dc.v1.DataFileLock
-	89,  // 83: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
-	91,  // 84: dc.v1.DataLockReply.probes:type_name -> dc.v1.DataLockProbe
-	124, // 85: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
-	89,  // 86: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
-	124, // 87: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
-	89,  // 88: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
-	89,  // 89: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
-	124, // 90: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
-	124, // 91: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
-	124, // 92: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
-	124, // 93: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
-	124, // 94: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
-	124, // 95: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
-	124, // 96: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
-	110, // 97: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
-	112, // 98: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
-	124, // 99: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
-	124, // 100: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
-	124, // 101: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
-	124, // 102: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
-	3,   // 103: dc.v1.DataPermitReply.grant:type_name -> dc.v1.DataGrant
-	14,  // 104: dc.v1.DataPermitReply.extents:type_name -> dc.v1.DataExtent
-	11,  // 105: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
-	12,  // 106: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
-	13,  // 107: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
-	15,  // 108: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
-	17,  // 109: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
-	45,  // 110: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
-	45,  // 111: dc.v1.Data.Reclaimable:input_type -> dc.v1.DataTallyRequest
-	49,  // 112: dc.v1.Data.Written:input_type -> dc.v1.DataWrittenRequest
-	126, // 113: dc.v1.Data.Changes:input_type -> dc.v1.DataChangesRequest
-	12,  // 114: dc.v1.Data.Lineage:input_type -> dc.v1.DataStatRequest
-	12,  // 115: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
-	22,  // 116: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
-	12,  // 117: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
-	26,  // 118: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
-	55,  // 119: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
-	57,  // 120: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
-	59,  // 121: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
-	59,  // 122: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
-	60,  // 123: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
-	61,  // 124: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
-	65,  // 125: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
-	66,  // 126: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
-	67,  // 127: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	127, // 128: dc.v1.Data.CloneTree:input_type -> dc.v1.DataCloneTreeRequest
-	64,  // 129: dc.v1.Data.ChangeDisk:input_type -> dc.v1.DataChangeDiskRequest
-	25,  // 130: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	22,  // 131: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	68,  // 132: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	70,  // 133: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	72,  // 134: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
-	74,  // 135: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	77,  // 136: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	82,  // 137: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	80,  // 138: dc.v1.Data.LastCopy:input_type -> dc.v1.DataLastCopyRequest
-	4,   // 139: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	5,   // 140: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
-	8,   // 141: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
-	86,  // 142: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	90,  // 143: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	90,  // 144: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	90,  // 145: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
-	93,  // 146: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	95,  // 147: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	38,  // 148: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
-	40,  // 149: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
-	36,  // 150: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
-	30,  // 151: dc.v1.Data.Split:input_type -> dc.v1.DataSplitRequest
-	32,  // 152: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
-	34,  // 153: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
-	42,  // 154: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
-	53,  // 155: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
-	119, // 156: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
-	12,  // 157: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
-	128, // 158: dc.v1.Data.TakeSnapshot:input_type -> dc.v1.DataSnapshotRequest
-	128, // 159: dc.v1.Data.DropSnapshot:input_type -> dc.v1.DataSnapshotRequest
-	128, // 160: dc.v1.Data.Snapshots:input_type -> dc.v1.DataSnapshotRequest
-	129, // 161: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
-	130, // 162: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
-	131, // 163: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
-	12,  // 164: dc.v1.Data.Quota:input_type -> dc.v1.DataStatRequest
-	132, // 165: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
-	133, // 166: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
-	134, // 167: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
-	97,  // 168: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	97,  // 169: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
-	99,  // 170: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	99,  // 171: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
-	101, // 172: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	103, // 173: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	105, // 174: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	107, // 175: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	109, // 176: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	113, // 177: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	115, // 178: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	117, // 179: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 180: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 181: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	16,  // 182: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	16,  // 183: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	19,  // 184: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	52,  // 185: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
-	47,  // 186: dc.v1.Data.Reclaimable:output_type -> dc.v1.DataReclaimableReply
-	50,  // 187: dc.v1.Data.Written:output_type -> dc.v1.DataWrittenReply
-	135, // 188: dc.v1.Data.Changes:output_type -> dc.v1.DataChangesReply
-	121, // 189: dc.v1.Data.Lineage:output_type -> dc.v1.DataAncestorsReply
-	21,  // 190: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	23,  // 191: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	24,  // 192: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	27,  // 193: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 194: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 195: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 196: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 197: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 198: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 199: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 200: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 201: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 202: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	136, // 203: dc.v1.Data.CloneTree:output_type -> dc.v1.DataCloneTreeReply
-	2,   // 204: dc.v1.Data.ChangeDisk:output_type -> dc.v1.DataAttrReply
-	2,   // 205: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 206: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	69,  // 207: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	71,  // 208: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	73,  // 209: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
-	75,  // 210: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	79,  // 211: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	83,  // 212: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	81,  // 213: dc.v1.Data.LastCopy:output_type -> dc.v1.DataLastCopyReply
-	10,  // 214: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	6,   // 215: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
-	9,   // 216: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
-	87,  // 217: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	92,  // 218: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	92,  // 219: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	92,  // 220: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
-	94,  // 221: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	96,  // 222: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	39,  // 223: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	41,  // 224: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	37,  // 225: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	31,  // 226: dc.v1.Data.Split:output_type -> dc.v1.DataSplitReply
-	33,  // 227: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	35,  // 228: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	43,  // 229: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	54,  // 230: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	120, // 231: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
-	121, // 232: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
-	137, // 233: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
-	137, // 234: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
-	137, // 235: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
-	20,  // 236: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
-	138, // 237: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
-	2,   // 238: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
-	139, // 239: dc.v1.Data.Quota:output_type -> dc.v1.DataQuotaReply
-	140, // 240: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
-	141, // 241: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
-	142, // 242: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
-	98,  // 243: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	98,  // 244: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
-	100, // 245: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	100, // 246: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
-	102, // 247: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	104, // 248: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	106, // 249: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	108, // 250: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	111, // 251: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	114, // 252: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	116, // 253: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	118, // 254: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	180, // [180:255] is the sub-list for method output_type
-	105, // [105:180] is the sub-list for method input_type
-	105, // [105:105] is the sub-list for extension type_name
-	105, // [105:105] is the sub-list for extension extendee
-	0,   // [0:105] is the sub-list for field type_name
+	84,  // 76: dc.v1.DataCareReply.codes:type_name -> dc.v1.DataCodeStatus
+	125, // 77: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
+	89,  // 78: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
+	125, // 79: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
+	0,   // 80: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
+	90,  // 81: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
+	90,  // 82: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
+	90,  // 83: dc.v1.DataLockProbe.wanted:type_name -> dc.v1.DataFileLock
+	90,  // 84: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
+	92,  // 85: dc.v1.DataLockReply.probes:type_name -> dc.v1.DataLockProbe
+	125, // 86: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
+	90,  // 87: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
+	125, // 88: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
+	90,  // 89: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
+	90,  // 90: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
+	125, // 91: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
+	125, // 92: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
+	125, // 93: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
+	125, // 94: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
+	125, // 95: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
+	125, // 96: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
+	125, // 97: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
+	111, // 98: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
+	113, // 99: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
+	125, // 100: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
+	125, // 101: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
+	125, // 102: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
+	125, // 103: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
+	3,   // 104: dc.v1.DataPermitReply.grant:type_name -> dc.v1.DataGrant
+	14,  // 105: dc.v1.DataPermitReply.extents:type_name -> dc.v1.DataExtent
+	11,  // 106: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
+	12,  // 107: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
+	13,  // 108: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
+	15,  // 109: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
+	17,  // 110: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
+	45,  // 111: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
+	45,  // 112: dc.v1.Data.Reclaimable:input_type -> dc.v1.DataTallyRequest
+	49,  // 113: dc.v1.Data.Written:input_type -> dc.v1.DataWrittenRequest
+	127, // 114: dc.v1.Data.Changes:input_type -> dc.v1.DataChangesRequest
+	12,  // 115: dc.v1.Data.Lineage:input_type -> dc.v1.DataStatRequest
+	12,  // 116: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
+	22,  // 117: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
+	12,  // 118: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
+	26,  // 119: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
+	55,  // 120: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
+	57,  // 121: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
+	59,  // 122: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
+	59,  // 123: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
+	60,  // 124: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
+	61,  // 125: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
+	65,  // 126: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
+	66,  // 127: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
+	67,  // 128: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
+	128, // 129: dc.v1.Data.CloneTree:input_type -> dc.v1.DataCloneTreeRequest
+	64,  // 130: dc.v1.Data.ChangeDisk:input_type -> dc.v1.DataChangeDiskRequest
+	25,  // 131: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	22,  // 132: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	68,  // 133: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	70,  // 134: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	72,  // 135: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
+	74,  // 136: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	77,  // 137: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	82,  // 138: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	80,  // 139: dc.v1.Data.LastCopy:input_type -> dc.v1.DataLastCopyRequest
+	4,   // 140: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	5,   // 141: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
+	8,   // 142: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
+	87,  // 143: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	91,  // 144: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	91,  // 145: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	91,  // 146: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
+	94,  // 147: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	96,  // 148: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	38,  // 149: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	40,  // 150: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	36,  // 151: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	30,  // 152: dc.v1.Data.Split:input_type -> dc.v1.DataSplitRequest
+	32,  // 153: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
+	34,  // 154: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
+	42,  // 155: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	53,  // 156: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	120, // 157: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
+	12,  // 158: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
+	129, // 159: dc.v1.Data.TakeSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	129, // 160: dc.v1.Data.DropSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	129, // 161: dc.v1.Data.Snapshots:input_type -> dc.v1.DataSnapshotRequest
+	130, // 162: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
+	131, // 163: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
+	132, // 164: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
+	12,  // 165: dc.v1.Data.Quota:input_type -> dc.v1.DataStatRequest
+	133, // 166: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
+	134, // 167: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
+	135, // 168: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
+	98,  // 169: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	98,  // 170: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
+	100, // 171: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	100, // 172: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	102, // 173: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	104, // 174: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	106, // 175: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	108, // 176: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	110, // 177: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	114, // 178: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	116, // 179: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	118, // 180: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 181: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 182: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	16,  // 183: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	16,  // 184: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	19,  // 185: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	52,  // 186: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
+	47,  // 187: dc.v1.Data.Reclaimable:output_type -> dc.v1.DataReclaimableReply
+	50,  // 188: dc.v1.Data.Written:output_type -> dc.v1.DataWrittenReply
+	136, // 189: dc.v1.Data.Changes:output_type -> dc.v1.DataChangesReply
+	122, // 190: dc.v1.Data.Lineage:output_type -> dc.v1.DataAncestorsReply
+	21,  // 191: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	23,  // 192: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	24,  // 193: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	27,  // 194: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 195: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 196: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 197: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 198: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 199: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 200: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 201: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 202: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 203: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	137, // 204: dc.v1.Data.CloneTree:output_type -> dc.v1.DataCloneTreeReply
+	2,   // 205: dc.v1.Data.ChangeDisk:output_type -> dc.v1.DataAttrReply
+	2,   // 206: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 207: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	69,  // 208: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	71,  // 209: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	73,  // 210: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
+	75,  // 211: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	79,  // 212: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	83,  // 213: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	81,  // 214: dc.v1.Data.LastCopy:output_type -> dc.v1.DataLastCopyReply
+	10,  // 215: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	6,   // 216: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
+	9,   // 217: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
+	88,  // 218: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	93,  // 219: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	93,  // 220: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	93,  // 221: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
+	95,  // 222: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	97,  // 223: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	39,  // 224: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	41,  // 225: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	37,  // 226: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	31,  // 227: dc.v1.Data.Split:output_type -> dc.v1.DataSplitReply
+	33,  // 228: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	35,  // 229: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	43,  // 230: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	54,  // 231: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	121, // 232: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
+	122, // 233: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
+	138, // 234: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
+	138, // 235: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
+	138, // 236: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
+	20,  // 237: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
+	139, // 238: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
+	2,   // 239: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
+	140, // 240: dc.v1.Data.Quota:output_type -> dc.v1.DataQuotaReply
+	141, // 241: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
+	142, // 242: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
+	143, // 243: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
+	99,  // 244: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	99,  // 245: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
+	101, // 246: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	101, // 247: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	103, // 248: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	105, // 249: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	107, // 250: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	109, // 251: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	112, // 252: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	115, // 253: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	117, // 254: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	119, // 255: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	181, // [181:256] is the sub-list for method output_type
+	106, // [106:181] is the sub-list for method input_type
+	106, // [106:106] is the sub-list for extension type_name
+	106, // [106:106] is the sub-list for extension extendee
+	0,   // [0:106] is the sub-list for field type_name
 }
 
 func init() { file_data_service_proto_init() }
@@ -10063,7 +10301,7 @@ func file_data_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_service_proto_rawDesc), len(file_data_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   121,
+			NumMessages:   122,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

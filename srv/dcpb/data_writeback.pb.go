@@ -35,6 +35,7 @@ type DataSettings struct {
 	QuotaFiles      int64 `protobuf:"zigzag64,6,opt,name=quota_files,json=quotaFiles,proto3" json:"quota_files,omitempty"`
 	SnapshotEveryNs int64 `protobuf:"zigzag64,7,opt,name=snapshot_every_ns,json=snapshotEveryNs,proto3" json:"snapshot_every_ns,omitempty"`
 	SnapshotKeep    int32 `protobuf:"zigzag32,8,opt,name=snapshot_keep,json=snapshotKeep,proto3" json:"snapshot_keep,omitempty"`
+	Coding          int64 `protobuf:"zigzag64,9,opt,name=coding,proto3" json:"coding,omitempty"` // format 0.14: a file.Coding
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -121,6 +122,13 @@ func (x *DataSettings) GetSnapshotEveryNs() int64 {
 func (x *DataSettings) GetSnapshotKeep() int32 {
 	if x != nil {
 		return x.SnapshotKeep
+	}
+	return 0
+}
+
+func (x *DataSettings) GetCoding() int64 {
+	if x != nil {
+		return x.Coding
 	}
 	return 0
 }
@@ -598,7 +606,7 @@ var File_data_writeback_proto protoreflect.FileDescriptor
 
 const file_data_writeback_proto_rawDesc = "" +
 	"\n" +
-	"\x14data_writeback.proto\x12\x05dc.v1\x1a\fheader.proto\"\xb7\x02\n" +
+	"\x14data_writeback.proto\x12\x05dc.v1\x1a\fheader.proto\"\xcf\x02\n" +
 	"\fDataSettings\x12!\n" +
 	"\twriteback\x18\x01 \x01(\bH\x00R\twriteback\x88\x01\x01\x12\x1f\n" +
 	"\bcompress\x18\x02 \x01(\bH\x01R\bcompress\x88\x01\x01\x12\x1a\n" +
@@ -609,7 +617,8 @@ const file_data_writeback_proto_rawDesc = "" +
 	"\vquota_files\x18\x06 \x01(\x12R\n" +
 	"quotaFiles\x12*\n" +
 	"\x11snapshot_every_ns\x18\a \x01(\x12R\x0fsnapshotEveryNs\x12#\n" +
-	"\rsnapshot_keep\x18\b \x01(\x11R\fsnapshotKeepB\f\n" +
+	"\rsnapshot_keep\x18\b \x01(\x11R\fsnapshotKeep\x12\x16\n" +
+	"\x06coding\x18\t \x01(\x12R\x06codingB\f\n" +
 	"\n" +
 	"_writebackB\v\n" +
 	"\t_compress\"\x92\x01\n" +

@@ -14,7 +14,7 @@ func NewDataSettings(s file.Settings) *DataSettings {
 	return &DataSettings{
 		Writeback: s.Writeback.Optional(), Compress: s.Compress.Optional(), Replicas: s.Replicas,
 		TrashNs: int64(s.Trash), QuotaBytes: s.QuotaBytes, QuotaFiles: s.QuotaFiles,
-		SnapshotEveryNs: int64(s.SnapshotEvery), SnapshotKeep: s.SnapshotKeep,
+		SnapshotEveryNs: int64(s.SnapshotEvery), SnapshotKeep: s.SnapshotKeep, Coding: int64(s.Coding),
 	}
 }
 
@@ -26,7 +26,7 @@ func (m *DataSettings) Settings() file.Settings {
 	return file.Settings{
 		Writeback: file.SwitchOf(m.Writeback), Compress: file.SwitchOf(m.Compress), Replicas: m.Replicas,
 		Trash: time.Duration(m.TrashNs), QuotaBytes: m.QuotaBytes, QuotaFiles: m.QuotaFiles,
-		SnapshotEvery: time.Duration(m.SnapshotEveryNs), SnapshotKeep: m.SnapshotKeep,
+		SnapshotEvery: time.Duration(m.SnapshotEveryNs), SnapshotKeep: m.SnapshotKeep, Coding: file.Coding(m.Coding),
 	}
 }
 

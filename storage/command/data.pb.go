@@ -1051,6 +1051,7 @@ type DataSettings struct {
 	QuotaFiles      int64  `protobuf:"zigzag64,6,opt,name=quota_files,json=quotaFiles,proto3" json:"quota_files,omitempty"`
 	SnapshotEveryNs int64  `protobuf:"zigzag64,7,opt,name=snapshot_every_ns,json=snapshotEveryNs,proto3" json:"snapshot_every_ns,omitempty"`
 	SnapshotKeep    int32  `protobuf:"zigzag32,8,opt,name=snapshot_keep,json=snapshotKeep,proto3" json:"snapshot_keep,omitempty"`
+	Coding          int64  `protobuf:"zigzag64,9,opt,name=coding,proto3" json:"coding,omitempty"`                             // format 0.14: a file.Coding
 	ReplicasUid     uint32 `protobuf:"varint,40,opt,name=replicas_uid,json=replicasUid,proto3" json:"replicas_uid,omitempty"` // who has set replicas
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -1142,6 +1143,13 @@ func (x *DataSettings) GetSnapshotKeep() int32 {
 	return 0
 }
 
+func (x *DataSettings) GetCoding() int64 {
+	if x != nil {
+		return x.Coding
+	}
+	return 0
+}
+
 func (x *DataSettings) GetReplicasUid() uint32 {
 	if x != nil {
 		return x.ReplicasUid
@@ -1210,6 +1218,7 @@ type DataLayout struct {
 	// If user_replicas is not 0, the user uid has chosen that lower number for their own files.
 	UserReplicas  uint32 `protobuf:"varint,3,opt,name=user_replicas,json=userReplicas,proto3" json:"user_replicas,omitempty"`
 	Uid           uint32 `protobuf:"varint,4,opt,name=uid,proto3" json:"uid,omitempty"`
+	Coding        int64  `protobuf:"varint,5,opt,name=coding,proto3" json:"coding,omitempty"` // format 0.14: a file.Coding
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1268,6 +1277,13 @@ func (x *DataLayout) GetUserReplicas() uint32 {
 func (x *DataLayout) GetUid() uint32 {
 	if x != nil {
 		return x.Uid
+	}
+	return 0
+}
+
+func (x *DataLayout) GetCoding() int64 {
+	if x != nil {
+		return x.Coding
 	}
 	return 0
 }
@@ -1399,6 +1415,7 @@ type DataLayoutRefs struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Layout        uint32                 `protobuf:"varint,1,opt,name=layout,proto3" json:"layout,omitempty"`
 	Refs          int32                  `protobuf:"varint,2,opt,name=refs,proto3" json:"refs,omitempty"`
+	Coding        int64                  `protobuf:"varint,3,opt,name=coding,proto3" json:"coding,omitempty"` // format 0.14: a file.Coding
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1443,6 +1460,13 @@ func (x *DataLayoutRefs) GetLayout() uint32 {
 func (x *DataLayoutRefs) GetRefs() int32 {
 	if x != nil {
 		return x.Refs
+	}
+	return 0
+}
+
+func (x *DataLayoutRefs) GetCoding() int64 {
+	if x != nil {
+		return x.Coding
 	}
 	return 0
 }
@@ -4010,7 +4034,8 @@ type DataMove struct {
 	Block         []byte                 `protobuf:"bytes,1,opt,name=block,proto3" json:"block,omitempty"`
 	Was           []uint64               `protobuf:"varint,2,rep,packed,name=was,proto3" json:"was,omitempty"` // the row's nodes, in its order
 	Now           []uint64               `protobuf:"varint,3,rep,packed,name=now,proto3" json:"now,omitempty"`
-	Gone          []uint64               `protobuf:"varint,4,rep,packed,name=gone,proto3" json:"gone,omitempty"` // of those dropped: nodes that are not there to delete anything
+	Gone          []uint64               `protobuf:"varint,4,rep,packed,name=gone,proto3" json:"gone,omitempty"`            // of those dropped: nodes that are not there to delete anything
+	NoGain        uint32                 `protobuf:"varint,5,opt,name=no_gain,json=noGain,proto3" json:"no_gain,omitempty"` // format 0.14: a file.Code that would save no space
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4071,6 +4096,13 @@ func (x *DataMove) GetGone() []uint64 {
 		return x.Gone
 	}
 	return nil
+}
+
+func (x *DataMove) GetNoGain() uint32 {
+	if x != nil {
+		return x.NoGain
+	}
+	return 0
 }
 
 // DataClone makes bytes [to_off, to_off+len) of one file what bytes [from_off, ...) of another are, by referencing the same blocks. It stops early, at the end
@@ -6575,6 +6607,7 @@ type DataExtent struct {
 	BlockOff      int64                  `protobuf:"varint,3,opt,name=block_off,json=blockOff,proto3" json:"block_off,omitempty"`
 	Layout        uint32                 `protobuf:"varint,40,opt,name=layout,proto3" json:"layout,omitempty"` // a file.Layout
 	Inline        []byte                 `protobuf:"bytes,41,opt,name=inline,proto3" json:"inline,omitempty"`  // format 0.13: its bytes; the block then only names them, and has no row
+	Coding        int64                  `protobuf:"varint,42,opt,name=coding,proto3" json:"coding,omitempty"` // format 0.14: a file.Coding
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6644,12 +6677,22 @@ func (x *DataExtent) GetInline() []byte {
 	return nil
 }
 
+func (x *DataExtent) GetCoding() int64 {
+	if x != nil {
+		return x.Coding
+	}
+	return 0
+}
+
 type DataBlock struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Refs          uint32                 `protobuf:"varint,1,opt,name=refs,proto3" json:"refs,omitempty"`
-	Layouts       []*DataLayoutRefs      `protobuf:"bytes,40,rep,name=layouts,proto3" json:"layouts,omitempty"` // those of refs that do not have the default layout
-	Size          uint32                 `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`
-	Nodes         []uint64               `protobuf:"varint,3,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Refs    uint32                 `protobuf:"varint,1,opt,name=refs,proto3" json:"refs,omitempty"`
+	Layouts []*DataLayoutRefs      `protobuf:"bytes,40,rep,name=layouts,proto3" json:"layouts,omitempty"` // those of refs that do not have the default layout, or have a code
+	Size    uint32                 `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`
+	Nodes   []uint64               `protobuf:"varint,3,rep,packed,name=nodes,proto3" json:"nodes,omitempty"` // entries; see file.Holder
+	// Format 0.14, once an extent has asked for a code:
+	WrittenMs     int64  `protobuf:"varint,4,opt,name=written_ms,json=writtenMs,proto3" json:"written_ms,omitempty"` // by the log's clock
+	NoGain        uint32 `protobuf:"varint,5,opt,name=no_gain,json=noGain,proto3" json:"no_gain,omitempty"`          // the code and layout with which pieces would take more space than copies
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6710,6 +6753,20 @@ func (x *DataBlock) GetNodes() []uint64 {
 		return x.Nodes
 	}
 	return nil
+}
+
+func (x *DataBlock) GetWrittenMs() int64 {
+	if x != nil {
+		return x.WrittenMs
+	}
+	return 0
+}
+
+func (x *DataBlock) GetNoGain() uint32 {
+	if x != nil {
+		return x.NoGain
+	}
+	return 0
 }
 
 // DataLocks is the stored state of locks: the epoch.
@@ -6927,7 +6984,7 @@ const file_data_proto_rawDesc = "" +
 	"\fraise_fences\x18B \x01(\v2\x1e.dc.command.v1.DataRaiseFencesH\x00R\vraiseFences\x120\n" +
 	"\x05split\x18M \x01(\v2\x18.dc.command.v1.DataSplitH\x00R\x05split\x123\n" +
 	"\x04disk\x18N \x01(\v2\x1d.dc.command.v1.DataDiskChangeH\x00R\x04diskB\x04\n" +
-	"\x02op\"\xda\x02\n" +
+	"\x02op\"\xf2\x02\n" +
 	"\fDataSettings\x12!\n" +
 	"\twriteback\x18\x01 \x01(\bH\x00R\twriteback\x88\x01\x01\x12\x1f\n" +
 	"\bcompress\x18\x02 \x01(\bH\x01R\bcompress\x88\x01\x01\x12\x1a\n" +
@@ -6938,20 +6995,22 @@ const file_data_proto_rawDesc = "" +
 	"\vquota_files\x18\x06 \x01(\x12R\n" +
 	"quotaFiles\x12*\n" +
 	"\x11snapshot_every_ns\x18\a \x01(\x12R\x0fsnapshotEveryNs\x12#\n" +
-	"\rsnapshot_keep\x18\b \x01(\x11R\fsnapshotKeep\x12!\n" +
+	"\rsnapshot_keep\x18\b \x01(\x11R\fsnapshotKeep\x12\x16\n" +
+	"\x06coding\x18\t \x01(\x12R\x06coding\x12!\n" +
 	"\freplicas_uid\x18( \x01(\rR\vreplicasUidB\f\n" +
 	"\n" +
 	"_writebackB\v\n" +
 	"\t_compress\"Z\n" +
 	"\rDataConfigure\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x127\n" +
-	"\bsettings\x18\x02 \x01(\v2\x1b.dc.command.v1.DataSettingsR\bsettings\"\x83\x01\n" +
+	"\bsettings\x18\x02 \x01(\v2\x1b.dc.command.v1.DataSettingsR\bsettings\"\x9b\x01\n" +
 	"\n" +
 	"DataLayout\x12\x1a\n" +
 	"\breplicas\x18\x01 \x01(\rR\breplicas\x12\"\n" +
 	"\funcompressed\x18\x02 \x01(\bR\funcompressed\x12#\n" +
 	"\ruser_replicas\x18\x03 \x01(\rR\fuserReplicas\x12\x10\n" +
-	"\x03uid\x18\x04 \x01(\rR\x03uid\"K\n" +
+	"\x03uid\x18\x04 \x01(\rR\x03uid\x12\x16\n" +
+	"\x06coding\x18\x05 \x01(\x03R\x06coding\"K\n" +
 	"\fDataRelayout\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12)\n" +
 	"\x10count_reductions\x18\x02 \x01(\bR\x0fcountReductions\"q\n" +
@@ -6960,10 +7019,11 @@ const file_data_proto_rawDesc = "" +
 	"\x05after\x18\x02 \x01(\fR\x05after\x12\x10\n" +
 	"\x03off\x18\x03 \x01(\x03R\x03off\x12\x1f\n" +
 	"\vonly_quotas\x18F \x01(\bR\n" +
-	"onlyQuotas\"<\n" +
+	"onlyQuotas\"T\n" +
 	"\x0eDataLayoutRefs\x12\x16\n" +
 	"\x06layout\x18\x01 \x01(\rR\x06layout\x12\x12\n" +
-	"\x04refs\x18\x02 \x01(\x05R\x04refs\"\x9d\x01\n" +
+	"\x04refs\x18\x02 \x01(\x05R\x04refs\x12\x16\n" +
+	"\x06coding\x18\x03 \x01(\x03R\x06coding\"\x9d\x01\n" +
 	"\x0eDataDelegation\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x18\n" +
@@ -7194,12 +7254,13 @@ const file_data_proto_rawDesc = "" +
 	"\x05block\x18\x02 \x01(\fR\x05block\"X\n" +
 	"\fDataRelocate\x12-\n" +
 	"\x05moves\x18\x01 \x03(\v2\x17.dc.command.v1.DataMoveR\x05moves\x12\x19\n" +
-	"\buntil_ms\x18\x02 \x01(\x03R\auntilMs\"X\n" +
+	"\buntil_ms\x18\x02 \x01(\x03R\auntilMs\"q\n" +
 	"\bDataMove\x12\x14\n" +
 	"\x05block\x18\x01 \x01(\fR\x05block\x12\x10\n" +
 	"\x03was\x18\x02 \x03(\x04R\x03was\x12\x10\n" +
 	"\x03now\x18\x03 \x03(\x04R\x03now\x12\x12\n" +
-	"\x04gone\x18\x04 \x03(\x04R\x04gone\"\xdb\x01\n" +
+	"\x04gone\x18\x04 \x03(\x04R\x04gone\x12\x17\n" +
+	"\ano_gain\x18\x05 \x01(\rR\x06noGain\"\xdb\x01\n" +
 	"\tDataClone\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x19\n" +
 	"\bfrom_off\x18\x02 \x01(\x03R\afromOff\x12\x0e\n" +
@@ -7458,19 +7519,23 @@ const file_data_proto_rawDesc = "" +
 	"\x02at\x18\x03 \x01(\x04R\x02at\x12\x14\n" +
 	"\x05after\x18\x04 \x01(\fR\x05after\x12\x18\n" +
 	"\arefused\x18\x05 \x01(\bR\arefused\x12\"\n" +
-	"\rheld_until_ms\x187 \x01(\x03R\vheldUntilMs\"\x81\x01\n" +
+	"\rheld_until_ms\x187 \x01(\x03R\vheldUntilMs\"\x99\x01\n" +
 	"\n" +
 	"DataExtent\x12\x10\n" +
 	"\x03len\x18\x01 \x01(\x03R\x03len\x12\x14\n" +
 	"\x05block\x18\x02 \x01(\fR\x05block\x12\x1b\n" +
 	"\tblock_off\x18\x03 \x01(\x03R\bblockOff\x12\x16\n" +
 	"\x06layout\x18( \x01(\rR\x06layout\x12\x16\n" +
-	"\x06inline\x18) \x01(\fR\x06inline\"\x82\x01\n" +
+	"\x06inline\x18) \x01(\fR\x06inline\x12\x16\n" +
+	"\x06coding\x18* \x01(\x03R\x06coding\"\xba\x01\n" +
 	"\tDataBlock\x12\x12\n" +
 	"\x04refs\x18\x01 \x01(\rR\x04refs\x127\n" +
 	"\alayouts\x18( \x03(\v2\x1d.dc.command.v1.DataLayoutRefsR\alayouts\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\rR\x04size\x12\x14\n" +
-	"\x05nodes\x18\x03 \x03(\x04R\x05nodes\"!\n" +
+	"\x05nodes\x18\x03 \x03(\x04R\x05nodes\x12\x1d\n" +
+	"\n" +
+	"written_ms\x18\x04 \x01(\x03R\twrittenMs\x12\x17\n" +
+	"\ano_gain\x18\x05 \x01(\rR\x06noGain\"!\n" +
 	"\tDataLocks\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\"K\n" +
 	"\tDataUsage\x12\x16\n" +

@@ -1264,6 +1264,11 @@ func (m *DataSettings) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0xc0
 	}
+	if m.Coding != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64((uint64(m.Coding)<<1)^uint64((m.Coding>>63))))
+		i--
+		dAtA[i] = 0x48
+	}
 	if m.SnapshotKeep != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64((uint32(m.SnapshotKeep)<<1)^uint32((m.SnapshotKeep>>31))))
 		i--
@@ -1394,6 +1399,11 @@ func (m *DataLayout) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.Coding != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Coding))
+		i--
+		dAtA[i] = 0x28
 	}
 	if m.Uid != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Uid))
@@ -1562,6 +1572,11 @@ func (m *DataLayoutRefs) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.Coding != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Coding))
+		i--
+		dAtA[i] = 0x18
 	}
 	if m.Refs != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Refs))
@@ -3923,6 +3938,11 @@ func (m *DataMove) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.NoGain != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.NoGain))
+		i--
+		dAtA[i] = 0x28
 	}
 	if len(m.Gone) > 0 {
 		var pksize2 int
@@ -6370,6 +6390,13 @@ func (m *DataExtent) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.Coding != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Coding))
+		i--
+		dAtA[i] = 0x2
+		i--
+		dAtA[i] = 0xd0
+	}
 	if len(m.Inline) > 0 {
 		i -= len(m.Inline)
 		copy(dAtA[i:], m.Inline)
@@ -6449,6 +6476,16 @@ func (m *DataBlock) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 			i--
 			dAtA[i] = 0xc2
 		}
+	}
+	if m.NoGain != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.NoGain))
+		i--
+		dAtA[i] = 0x28
+	}
+	if m.WrittenMs != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.WrittenMs))
+		i--
+		dAtA[i] = 0x20
 	}
 	if len(m.Nodes) > 0 {
 		var pksize2 int
@@ -7266,6 +7303,9 @@ func (m *DataSettings) SizeVT() (n int) {
 	if m.SnapshotKeep != 0 {
 		n += 1 + protohelpers.SizeOfZigzag(uint64(m.SnapshotKeep))
 	}
+	if m.Coding != 0 {
+		n += 1 + protohelpers.SizeOfZigzag(uint64(m.Coding))
+	}
 	if m.ReplicasUid != 0 {
 		n += 2 + protohelpers.SizeOfVarint(uint64(m.ReplicasUid))
 	}
@@ -7307,6 +7347,9 @@ func (m *DataLayout) SizeVT() (n int) {
 	}
 	if m.Uid != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.Uid))
+	}
+	if m.Coding != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.Coding))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -7362,6 +7405,9 @@ func (m *DataLayoutRefs) SizeVT() (n int) {
 	}
 	if m.Refs != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.Refs))
+	}
+	if m.Coding != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.Coding))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -8293,6 +8339,9 @@ func (m *DataMove) SizeVT() (n int) {
 			l += protohelpers.SizeOfVarint(uint64(e))
 		}
 		n += 1 + protohelpers.SizeOfVarint(uint64(l)) + l
+	}
+	if m.NoGain != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.NoGain))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -9240,6 +9289,9 @@ func (m *DataExtent) SizeVT() (n int) {
 	if l > 0 {
 		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
+	if m.Coding != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.Coding))
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -9262,6 +9314,12 @@ func (m *DataBlock) SizeVT() (n int) {
 			l += protohelpers.SizeOfVarint(uint64(e))
 		}
 		n += 1 + protohelpers.SizeOfVarint(uint64(l)) + l
+	}
+	if m.WrittenMs != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.WrittenMs))
+	}
+	if m.NoGain != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.NoGain))
 	}
 	if len(m.Layouts) > 0 {
 		for _, e := range m.Layouts {
@@ -11473,6 +11531,27 @@ func (m *DataSettings) UnmarshalVT(dAtA []byte) error {
 			}
 			v = int32((uint32(v) >> 1) ^ uint32(((v&1)<<31)>>31))
 			m.SnapshotKeep = v
+		case 9:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Coding", wireType)
+			}
+			var v uint64
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			v = (v >> 1) ^ uint64((int64(v&1)<<63)>>63)
+			m.Coding = int64(v)
 		case 40:
 			if wireType != 0 {
 				return fmt.Errorf("proto: wrong wireType = %d for field ReplicasUid", wireType)
@@ -11722,6 +11801,25 @@ func (m *DataLayout) UnmarshalVT(dAtA []byte) error {
 				b := dAtA[iNdEx]
 				iNdEx++
 				m.Uid |= uint32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 5:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Coding", wireType)
+			}
+			m.Coding = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Coding |= int64(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}
@@ -12044,6 +12142,25 @@ func (m *DataLayoutRefs) UnmarshalVT(dAtA []byte) error {
 				b := dAtA[iNdEx]
 				iNdEx++
 				m.Refs |= int32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 3:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Coding", wireType)
+			}
+			m.Coding = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Coding |= int64(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}
@@ -17913,6 +18030,25 @@ func (m *DataMove) UnmarshalVT(dAtA []byte) error {
 				}
 			} else {
 				return fmt.Errorf("proto: wrong wireType = %d for field Gone", wireType)
+			}
+		case 5:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field NoGain", wireType)
+			}
+			m.NoGain = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.NoGain |= uint32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
 			}
 		default:
 			iNdEx = preIndex
@@ -24038,6 +24174,25 @@ func (m *DataExtent) UnmarshalVT(dAtA []byte) error {
 				m.Inline = []byte{}
 			}
 			iNdEx = postIndex
+		case 42:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Coding", wireType)
+			}
+			m.Coding = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Coding |= int64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -24202,6 +24357,44 @@ func (m *DataBlock) UnmarshalVT(dAtA []byte) error {
 				}
 			} else {
 				return fmt.Errorf("proto: wrong wireType = %d for field Nodes", wireType)
+			}
+		case 4:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field WrittenMs", wireType)
+			}
+			m.WrittenMs = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.WrittenMs |= int64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 5:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field NoGain", wireType)
+			}
+			m.NoGain = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.NoGain |= uint32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
 			}
 		case 40:
 			if wireType != 2 {

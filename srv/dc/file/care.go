@@ -17,11 +17,16 @@ const (
 	Ordered                  // its deletion on the node is ordered: no copy there can come to count before that is done
 )
 
-// A Fetch is a block that a node is to copy from others.
+// A Fetch is a block, or a piece of one, that a node is to copy from others or rebuild from what they have.
 type Fetch struct {
-	Block BlockID
-	Bytes int
-	From  []dc.NodeID // best first
+	Block BlockID     // the record: see [Holder.Record]
+	Bytes int         // of the whole block
+	From  []dc.NodeID // entries, best first
+	// Deliver, if set, has the entries of a new form of the block: the pieces of one code, or copies. The node makes
+	// those and sends them to their nodes, which do not sync them. It answers dc.TooLarge if pieces would take more
+	// space than so many Copies, and dc.Busy while a backup would keep the old form as well.
+	Deliver []dc.NodeID
+	Copies  int
 
 	Uncompressed bool
 }

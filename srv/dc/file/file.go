@@ -201,8 +201,8 @@ func ParseBlockID(p []byte) (BlockID, error) {
 // A Location is a block and the nodes that hold it.
 type Location struct {
 	Block BlockID
-	Bytes int // length of the block
-	Nodes []dc.NodeID
+	Bytes int         // length of the block
+	Nodes []dc.NodeID // see [Holder]
 	// Layout is how it should be stored.
 	Layout Layout
 	// WrittenMs is when writing it began, by the cluster's time; only its writer knows.
@@ -228,7 +228,7 @@ type Extent struct {
 	Off, Len int64
 	Block    BlockID
 	BlockOff int64
-	Nodes    []dc.NodeID
+	Nodes    []dc.NodeID // see [Holder]
 	// Inline, if not empty, is its bytes. Block then only names them, and no node has it.
 	Inline []byte
 }

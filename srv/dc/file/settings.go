@@ -15,6 +15,7 @@ type Settings struct {
 	Compress  Switch
 	Replicas  int32         // copies of each block
 	Trash     time.Duration // how long removed files are kept, or None
+	Coding    Coding
 
 	// These belong to the directory that sets them, and hold in addition to those of the directories above it.
 	QuotaBytes    int64
@@ -29,7 +30,7 @@ const None = -1
 // Limits of settings.
 const (
 	MaxReplicas      = 9
-	MaxSettingAge    = 3650 * 24 * time.Hour // of Trash and SnapshotEvery
+	MaxSettingAge    = 3650 * 24 * time.Hour // of Trash, SnapshotEvery and Coding
 	MinSnapshotEvery = time.Second
 	MaxSnapshotKeep  = 1000
 
@@ -41,11 +42,12 @@ const (
 func (s Settings) Check() error {
 	invalid := func(format string, limit int64) error { return dc.Errorf(dc.Invalid, "", "", format, limit) }
 	switch {
-	case min(int64(s.Replicas), int64(s.Trash), s.QuotaBytes, s.QuotaFiles, int64(s.SnapshotEvery)) < None:
+	case min(int64(s.Replicas), int64(s.Trash), s.QuotaBytes, s.QuotaFiles, int64(s.SnapshotEvery)) < None,
+		s.Coding < None:
 		return dc.Errorf(dc.Invalid, "", "", "a setting cannot be negative")
 	case s.Replicas > MaxReplicas:
 		return invalid("a tree can have at most %d replicas", MaxReplicas)
-	case max(s.Trash, s.SnapshotEvery) > MaxSettingAge:
+	case max(s.Trash, s.SnapshotEvery) > MaxSettingAge, s.Coding>>codeBits > Coding(MaxSettingAge.Milliseconds()):
 		return invalid("a duration can be at most %d days", int64(MaxSettingAge.Hours()/24))
 	case s.SnapshotEvery > 0 && s.SnapshotEvery < MinSnapshotEvery:
 		return invalid("snapshots must be at least %d s apart", int64(MinSnapshotEvery.Seconds()))
@@ -59,6 +61,7 @@ func (s Settings) Check() error {
 func (s Settings) Inherit(above Settings) Settings {
 	s.Writeback, s.Compress = cmp.Or(s.Writeback, above.Writeback), cmp.Or(s.Compress, above.Compress)
 	s.Replicas, s.Trash = cmp.Or(s.Replicas, above.Replicas), cmp.Or(s.Trash, above.Trash)
+	s.Coding = cmp.Or(s.Coding, above.Coding)
 	return s
 }
 

@@ -194,6 +194,7 @@ type extent struct {
 	block    []byte
 	blockOff int64
 	layout   file.Layout
+	coding   file.Coding
 	inline   []byte // see inline_extents.go
 }
 
@@ -231,11 +232,12 @@ func (o *operation) setExtent(in *command.DataInode, e extent) {
 
 // writeExtent stores an extent in the layout of its file, and counts it in its block.
 func (o *operation) writeExtent(in *command.DataInode, e extent) {
-	e.layout = LayoutOf(in)
+	e.layout, e.coding = LayoutOf(in), codingOf(in)
 	row := &command.DataExtent{Len: e.len, Block: e.block, BlockOff: e.blockOff, Layout: uint32(e.layout)}
-	row.Inline = e.inline
+	row.Inline, row.Coding = e.inline, int64(e.coding)
 	o.tx.Set(extentKey(inoOf(in), e.off), encode(row))
 	o.blocks.countExtent(o.tx, e, 1)
+	o.dateBlock(in, e)
 }
 
 func (o *operation) dropExtent(in *command.DataInode, e extent) {
@@ -316,7 +318,7 @@ func (o *operation) overlapping(ino file.Ino, from, to int64, limit int, reverse
 func loadExtent(k, v []byte) extent {
 	var e command.DataExtent
 	decode("extent", v, &e)
-	return extent{extentOffset(k), e.Len, e.Block, e.BlockOff, file.Layout(e.Layout), e.Inline}
+	return extent{extentOffset(k), e.Len, e.Block, e.BlockOff, file.Layout(e.Layout), file.Coding(e.Coding), e.Inline}
 }
 
 // fitsInline tells whether data at off can join the inline run, which stays one run of bounded length.
@@ -392,7 +394,8 @@ type blockRows struct {
 
 type blockRow struct {
 	stored bool
-	wanted int // copies, before the command
+	wanted int         // copies, before the command
+	coding BlockCoding // before the command
 	row    *command.DataBlock
 }
 
@@ -416,7 +419,7 @@ func (b *blockRows) count(rd storage.Reader, id []byte, by int32) {
 				r.row.Size, r.row.Nodes = l.Size, l.Nodes
 			}
 		}
-		r.wanted = blockLayout(r.row).Replicas()
+		r.wanted, r.coding = blockLayout(r.row).Replicas(), blockCoding(r.row)
 		if b.rows == nil {
 			b.rows = map[string]*blockRow{}
 		}
@@ -431,6 +434,7 @@ func (b *blockRows) write(tx storage.Tx) {
 	for _, id := range b.order {
 		r := b.rows[id]
 		if r.row.Refs > 0 {
+			r.updateCoding(tx, id)
 			tx.Set(blockKey([]byte(id)), encode(r.row))
 			if !r.stored {
 				emitPlaced(tx, []byte(id), nil, r.row.Nodes)
@@ -448,7 +452,7 @@ func (b *blockRows) write(tx storage.Tx) {
 		nodes := slices.DeleteFunc(slices.Clone(r.row.Nodes), func(n uint64) bool { return n == uint64(file.InBackup) })
 		slices.Sort(nodes)
 		for _, n := range nodes {
-			tx.Set(garbageKey(dc.NodeID(n), []byte(id)), nil)
+			tx.Set(entryGarbageKey(dc.NodeID(n), []byte(id)), nil)
 		}
 	}
 }

@@ -15,10 +15,14 @@ type treeLayout struct {
 	replicas          uint32
 	uncompressed      bool
 	userReplicas, uid uint32
+	coding            file.Coding
 }
 
 func treeLayoutOf(m *command.DataLayout) treeLayout {
-	return treeLayout{cmp.Or(m.GetReplicas(), file.Replicas), m.GetUncompressed(), m.GetUserReplicas(), m.GetUid()}
+	return treeLayout{
+		cmp.Or(m.GetReplicas(), file.Replicas), m.GetUncompressed(), m.GetUserReplicas(), m.GetUid(),
+		file.Coding(m.GetCoding()),
+	}
 }
 
 func (l treeLayout) stored() *command.DataLayout {
@@ -27,6 +31,7 @@ func (l treeLayout) stored() *command.DataLayout {
 	}
 	return &command.DataLayout{
 		Replicas: l.replicas, Uncompressed: l.uncompressed, UserReplicas: l.userReplicas, Uid: l.uid,
+		Coding: int64(l.coding),
 	}
 }
 
@@ -54,10 +59,15 @@ func layoutBelow(dir *command.DataInode) *command.DataLayout {
 	if s.Compress != nil {
 		l.uncompressed = !*s.Compress
 	}
+	if c := file.Coding(s.Coding); c.Code() != 0 {
+		l.coding = c
+	} else if c != 0 {
+		l.coding = 0
+	}
 	switch n := uint32(s.Replicas); {
 	case n == 0:
 	case s.ReplicasUid == 0 || n >= l.replicas:
-		l = treeLayout{replicas: n, uncompressed: l.uncompressed}
+		l = treeLayout{replicas: n, uncompressed: l.uncompressed, coding: l.coding}
 	default:
 		l.userReplicas, l.uid = n, s.ReplicasUid
 	}
@@ -106,7 +116,7 @@ func (o *operation) configureLayout(dir *command.DataInode, change *command.Data
 
 // ChangesLayout tells whether a change of settings has to be passed on to the tree.
 func ChangesLayout(change *command.DataSettings) bool {
-	return change != nil && (change.Replicas != 0 || change.Compress != nil)
+	return change != nil && (change.Replicas != 0 || change.Compress != nil || change.Coding != 0)
 }
 
 // countExtent counts an extent row that is stored or deleted in its block.
@@ -115,13 +125,16 @@ func (b *blockRows) countExtent(rd storage.Reader, e extent, by int32) {
 		return
 	}
 	b.count(rd, e.block, by)
-	if e.layout == 0 {
+	if e.layout == 0 && e.coding == 0 {
 		return
 	}
 	row := b.rows[string(e.block)].row
-	i := slices.IndexFunc(row.Layouts, func(l *command.DataLayoutRefs) bool { return l.Layout == uint32(e.layout) })
+	i := slices.IndexFunc(row.Layouts, func(l *command.DataLayoutRefs) bool {
+		return l.Layout == uint32(e.layout) && l.Coding == int64(e.coding)
+	})
 	if i < 0 {
-		i, row.Layouts = len(row.Layouts), append(row.Layouts, &command.DataLayoutRefs{Layout: uint32(e.layout)})
+		i = len(row.Layouts)
+		row.Layouts = append(row.Layouts, &command.DataLayoutRefs{Layout: uint32(e.layout), Coding: int64(e.coding)})
 	}
 	if row.Layouts[i].Refs += by; row.Layouts[i].Refs == 0 {
 		row.Layouts = slices.Delete(row.Layouts, i, i+1)

@@ -139,14 +139,6 @@ func GarbageNodes(rd storage.Reader) []dc.NodeID {
 
 // HeldAt tells whether the block is referenced and node is among those that should hold it.
 func HeldAt(rd storage.Reader, id file.BlockID, node dc.NodeID) bool {
-	row, ok := loadBlock(rd, id.Bytes())
-	if !ok {
-		return false
-	}
-	for _, n := range row.Nodes {
-		if dc.NodeID(n) == node {
-			return true
-		}
-	}
-	return false
+	row, _ := loadBlock(rd, id.Whole().Bytes())
+	return file.Names(nodesOf(row), node, id)
 }

@@ -212,7 +212,7 @@ func Relocate(tx storage.Tx, id file.BlockID, nodes []dc.NodeID) {
 	row.Nodes = nil
 	for _, n := range nodes {
 		row.Nodes = append(row.Nodes, uint64(n))
-		tx.Delete(garbageKey(n, id.Bytes()))
+		tx.Delete(entryGarbageKey(n, id.Bytes()))
 	}
 	tx.Set(blockKey(id.Bytes()), encode(row))
 }

@@ -79,12 +79,12 @@ func (o *operation) relayoutDir(
 		if o.recountEntry(dir, e.Name, rows[i], in); at.OnlyQuotas {
 			continue
 		}
-		was := LayoutOf(in)
+		was, coding := LayoutOf(in), codingOf(in)
 		if inheritLayout(dir, in, at.Uid) {
 			o.put(in)
 		}
 		switch {
-		case !isDir(in) && (in.Extents == 0 || LayoutOf(in) == was):
+		case !isDir(in) && (in.Extents == 0 || LayoutOf(in) == was && codingOf(in) == coding):
 		case !isDir(in) && in.Extents <= left && o.share.Free(inoOf(in)):
 			left -= in.Extents
 			o.relayoutFile(c, in, 0)
@@ -98,7 +98,7 @@ func (o *operation) relayoutDir(
 func (o *operation) relayoutFile(c *command.DataRelayout, in *command.DataInode, from int64) (next int64, more bool) {
 	page := o.overlapping(inoOf(in), from, maxOffset, relayoutExtents, false)
 	for _, e := range page {
-		if next = e.end(); e.layout != LayoutOf(in) {
+		if next = e.end(); e.layout != LayoutOf(in) || e.coding != codingOf(in) {
 			o.blocks.countExtent(o.tx, e, -1)
 			o.writeExtent(in, e)
 		}

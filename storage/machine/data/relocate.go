@@ -35,11 +35,14 @@ func (o *operation) move(m *command.DataMove) bool {
 	}
 	for _, n := range m.Was {
 		if !slices.Contains(m.Now, n) && !slices.Contains(m.Gone, n) {
-			o.tx.Set(garbageKey(dc.NodeID(n), m.Block), nil)
+			o.tx.Set(entryGarbageKey(dc.NodeID(n), m.Block), nil)
 		}
 	}
 	emitPlaced(o.tx, m.Block, row.Nodes, m.Now)
 	row.Nodes = m.Now
+	if m.NoGain != 0 {
+		row.NoGain = noGainMark(row, file.Code(m.NoGain))
+	}
 	o.tx.Set(blockKey(m.Block), encode(row))
 	return true
 }
@@ -52,21 +55,23 @@ func (o *operation) disown(m *command.DataMove) {
 	row, ok := loadBlock(o.tx, m.Block)
 	for _, n := range m.Now {
 		if !slices.Contains(m.Was, n) && (!ok || !slices.Contains(row.Nodes, n)) {
-			o.tx.Set(garbageKey(dc.NodeID(n), m.Block), nil)
+			o.tx.Set(entryGarbageKey(dc.NodeID(n), m.Block), nil)
 		}
 	}
 }
 
 // AwaitsDeletion tells whether node has yet to delete a copy of a block that does not count any more.
+// A piece can be named by its own id, or by its entry.
 func AwaitsDeletion(rd storage.Reader, id []byte, node dc.NodeID) bool {
-	_, ok := rd.Get(garbageKey(node, id))
+	_, ok := rd.Get(entryGarbageKey(node, id))
 	return ok
 }
 
 // A Holding is where a block should be, and how many extents lie in it.
 type Holding struct {
 	file.Location
-	Refs int
+	Refs   int
+	Coding BlockCoding
 }
 
 // Holdings lists up to limit blocks after one, in order of their ids; the zero id is before all.
@@ -113,7 +118,7 @@ func Held(rd storage.Reader, id file.BlockID) (Holding, bool) {
 
 func holding(id file.BlockID, row *command.DataBlock) Holding {
 	l := file.Location{Block: id, Bytes: int(row.Size), Nodes: nodesOf(row), Layout: blockLayout(row)}
-	return Holding{Location: l, Refs: int(row.Refs)}
+	return Holding{Location: l, Refs: int(row.Refs), Coding: blockCoding(row)}
 }
 
 func nodesOf(row *command.DataBlock) []dc.NodeID {

@@ -26,6 +26,9 @@ func RestorePlaced(e *edit.Editor, place func(file.Location) (dc.NodeID, error))
 			node, err = place(holding(id, row).Location)
 		}
 		e.Fail(err)
+		if file.Coded(nodesOf(row)) { // it is coded again at once, since its copies may not fit
+			row.WrittenMs = 1
+		}
 		row.Nodes = []uint64{uint64(node)}
 		tx.Set(k, encode(row))
 	})

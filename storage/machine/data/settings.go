@@ -42,6 +42,7 @@ func changedSettings(old, change *command.DataSettings) *command.DataSettings {
 	proto.Merge(s, change)
 	s.Replicas, s.QuotaBytes, s.QuotaFiles = max(s.Replicas, 0), max(s.QuotaBytes, 0), max(s.QuotaFiles, 0)
 	s.SnapshotEveryNs, s.SnapshotKeep = max(s.SnapshotEveryNs, 0), max(s.SnapshotKeep, 0)
+	s.Coding = max(s.Coding, 0)
 	if s.Replicas == 0 {
 		s.ReplicasUid = 0
 	}
@@ -59,7 +60,7 @@ func StoredSettings(s file.Settings) *command.DataSettings {
 	return &command.DataSettings{
 		Writeback: s.Writeback.Optional(), Compress: s.Compress.Optional(), Replicas: s.Replicas,
 		TrashNs: int64(s.Trash), QuotaBytes: s.QuotaBytes, QuotaFiles: s.QuotaFiles,
-		SnapshotEveryNs: int64(s.SnapshotEvery), SnapshotKeep: s.SnapshotKeep,
+		SnapshotEveryNs: int64(s.SnapshotEvery), SnapshotKeep: s.SnapshotKeep, Coding: int64(s.Coding),
 	}
 }
 
@@ -72,6 +73,6 @@ func SettingsOf(in *command.DataInode) file.Settings {
 	return file.Settings{
 		Writeback: file.SwitchOf(m.Writeback), Compress: file.SwitchOf(m.Compress), Replicas: m.Replicas,
 		Trash: time.Duration(m.TrashNs), QuotaBytes: m.QuotaBytes, QuotaFiles: m.QuotaFiles,
-		SnapshotEvery: time.Duration(m.SnapshotEveryNs), SnapshotKeep: m.SnapshotKeep,
+		SnapshotEvery: time.Duration(m.SnapshotEveryNs), SnapshotKeep: m.SnapshotKeep, Coding: file.Coding(m.Coding),
 	}
 }
