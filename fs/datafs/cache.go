@@ -3,7 +3,6 @@ package datafs
 import (
 	"context"
 	"iter"
-	"slices"
 	"sort"
 	"sync"
 	"time"
@@ -116,7 +115,28 @@ func parts(extents []file.Extent, from, to int64) iter.Seq[part] {
 	}
 }
 
-func (c *blockCache) isLocal(p part) bool { return slices.Contains(p.Nodes, c.node) }
+func (c *blockCache) isLocal(p part) bool {
+	_, _, ok := c.localRecord(p)
+	return ok
+}
+
+// localRecord finds the copy or data piece on this node that has all of p, and where p begins in it.
+func (c *blockCache) localRecord(p part) (record file.BlockID, off int64, ok bool) {
+	for _, e := range p.Nodes {
+		h := file.HolderOf(e)
+		if h.Node != c.node {
+			continue
+		}
+		if h.Code == 0 {
+			return p.Block, p.BlockOff, true
+		}
+		size := int64(h.PayloadBytes())
+		if off := p.BlockOff - int64(h.Index)*size; off >= 0 && off+p.Len <= size {
+			return h.Record(p.Block), off, true
+		}
+	}
+	return record, 0, false
+}
 
 // read puts what extents have of [off, off+len(dst)) into dst. It calls begun when all that it needs is on its way.
 func (c *blockCache) read(
@@ -233,7 +253,8 @@ func (c *blockCache) readAhead(ctx context.Context, src *source, content *file.C
 	}
 	expect := func(context.Context) {
 		for _, p := range local {
-			c.blocks.ExpectRead(p.Block, p.BlockOff, p.Len)
+			record, off, _ := c.localRecord(p)
+			c.blocks.ExpectRead(record, off, p.Len)
 		}
 	}
 	if len(local) > 0 {

@@ -290,7 +290,11 @@ func (f Files) Holders(ctx context.Context, name string) ([]dc.NodeID, error) {
 		c, _ := f.fs.cfg.Service.Content(ctx, e.Attr.Ino, 0) // it is a hint
 		for _, extent := range c.Extents {
 			for _, n := range file.WithoutBackup(extent.Nodes) {
-				held[n] += extent.Len
+				if h := file.HolderOf(n); h.Code == 0 {
+					held[n] += extent.Len
+				} else if h.Index < h.Code.Data() {
+					held[h.Node] += extent.Len / int64(h.Code.Data())
+				}
 			}
 		}
 	}

@@ -71,6 +71,11 @@ func (f *FS) where(ctx context.Context, ino file.Ino) (lines []byte, _ error) {
 }
 
 func nodeList(nodes []dc.NodeID) string {
+	for _, e := range nodes {
+		if code := file.HolderOf(e).Code; code != 0 {
+			return pieceList(code, nodes)
+		}
+	}
 	var names []string
 	for _, n := range slices.Sorted(slices.Values(nodes)) {
 		if n == file.InBackup {
@@ -80,4 +85,15 @@ func nodeList(nodes []dc.NodeID) string {
 		}
 	}
 	return strings.Join(names, ",")
+}
+
+// pieceList gives the nodes in the order of their pieces, and a further column with the code.
+func pieceList(code file.Code, entries []dc.NodeID) string {
+	names := slices.Repeat([]string{"-"}, code.Pieces())
+	for _, e := range entries {
+		if h := file.HolderOf(e); h.Code == code {
+			names[h.Index] = h.Node.String()
+		}
+	}
+	return strings.Join(names, ",") + "\t" + code.String()
 }

@@ -51,6 +51,7 @@ type Data struct {
 	hedges  hedges
 	moved   movedBlocks
 	bad     badCopies
+	located badCopies // blocks that locateLater has asked about
 	locks   fileLocks
 	keeper  atomic.Pointer[file.Keeper]
 	holder  atomic.Pointer[file.ClaimHolder]

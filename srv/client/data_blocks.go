@@ -59,6 +59,8 @@ func (m *marks) has(n dc.NodeID) bool {
 // suspects remembers nodes that a moment ago failed, had no room, or were overtaken in a read. The last are given blocks all the same.
 type suspects struct {
 	failed, full, slow marks
+	// overdue nodes have yet to answer a read of a piece that was decoded instead.
+	overdue marks
 	// wasFull lasts longer than full. It keeps a node from being chosen as a peer while there are others.
 	wasFull marks
 	// failures counts the marks that can make other nodes better peers.

@@ -166,6 +166,7 @@ func (d *Data) FetchBlocks(ctx context.Context, n dc.NodeID, blocks []file.Fetch
 	for _, b := range blocks {
 		f := &dcpb.BlockFetch{Block: b.Block.Bytes(), Size: uint32(b.Bytes), Uncompressed: b.Uncompressed}
 		f.Nodes = dc.ConvertIDs[uint64](b.From)
+		f.Deliver, f.Copies = dc.ConvertIDs[uint64](b.Deliver), uint32(b.Copies)
 		q.Blocks = append(q.Blocks, f)
 	}
 	err = d.onBlocks(ctx, n, fetchTimeout, func(ctx context.Context, s dcpb.BlockClient, h *dcpb.Header) error {
@@ -274,6 +275,9 @@ func addCare(sum, c *dcpb.DataCareReply) {
 	sum.LeftBytes, sum.StalledMs = sum.LeftBytes+c.LeftBytes, max(sum.StalledMs, c.StalledMs)
 	sum.LostBlocks = append(sum.LostBlocks, c.LostBlocks...)
 	sum.RateLimit = max(sum.RateLimit, c.RateLimit) // of one node, which the groups share
+	for _, code := range c.Codes {
+		sum.Codes = addCode(sum.Codes, code)
+	}
 	for _, n := range c.Copies {
 		i, found := slices.BinarySearchFunc(sum.Copies, n, func(a, b *dcpb.DataCopies) int { return cmp.Compare(a.Copies, b.Copies) })
 		if found {
@@ -284,6 +288,36 @@ func addCare(sum, c *dcpb.DataCareReply) {
 			sum.Copies = slices.Insert(sum.Copies, i, n)
 		}
 	}
+}
+
+// addCode adds what one group says of a code to the sums.
+func addCode(all []*dcpb.DataCodeStatus, c *dcpb.DataCodeStatus) []*dcpb.DataCodeStatus {
+	i, found := slices.BinarySearchFunc(all, c, func(a, b *dcpb.DataCodeStatus) int {
+		return cmp.Or(len(a.Code)-len(b.Code), cmp.Compare(a.Code, b.Code))
+	})
+	if !found {
+		return slices.Insert(all, i, c)
+	}
+	sum := all[i]
+	sum.Blocks += c.Blocks
+	sum.Bytes += c.Bytes
+	sum.PieceBytes += c.PieceBytes
+	sum.CopyBytes += c.CopyBytes
+	sum.Short += c.Short
+	sum.Stuck += c.Stuck
+	sum.Crowded += c.Crowded
+	sum.LeavingBytes += c.LeavingBytes
+	sum.WaitingBytes += c.WaitingBytes
+	sum.YoungBytes += c.YoungBytes
+	sum.SmallBytes += c.SmallBytes
+	sum.SharedBytes += c.SharedBytes
+	sum.CompressedBytes += c.CompressedBytes
+	sum.ReplicasBytes += c.ReplicasBytes
+	for spare := range min(len(sum.Spare), len(c.Spare)) {
+		sum.Spare[spare] += c.Spare[spare]
+	}
+	sum.Obstacle = cmp.Or(sum.Obstacle, c.Obstacle)
+	return all
 }
 
 // Check checks a page of one part of the metadata or of the blocks on the leader of a group; from is what the last answer's Next was.

@@ -91,19 +91,21 @@ func (d *Data) readWherever(ctx context.Context, ino file.Ino, id file.BlockID, 
 	if now, ok := d.moved.where(id); ok {
 		nodes = now
 	}
-	n, err := d.readOneOf(ctx, ino, id, nodes, off, dst)
-	if err == nil || ctx.Err() != nil || d.refused(err) {
-		return n, err
+	for { // a conversion replaces all nodes of a block, and can be followed by another
+		n, err := d.readOneOf(ctx, ino, id, nodes, off, dst)
+		if err == nil || ctx.Err() != nil || d.refused(err) {
+			return n, err
+		}
+		now, lerr := d.locateIn(ctx, ino, id)
+		switch {
+		case lerr != nil || slices.Equal(now, nodes):
+			return n, err
+		case len(now) == 0: // so a node that is down is not worth waiting for
+			return n, dc.Errorf(dc.NotFound, "block.read", id.String(), "no file refers to the block any more")
+		}
+		d.moved.note(id, now)
+		nodes = now
 	}
-	now, lerr := d.locateIn(ctx, ino, id)
-	switch {
-	case lerr != nil || slices.Equal(now, nodes):
-		return n, err
-	case len(now) == 0: // so a node that is down is not worth waiting for
-		return n, dc.Errorf(dc.NotFound, "block.read", id.String(), "no file refers to the block any more")
-	}
-	d.moved.note(id, now)
-	return d.readOneOf(ctx, ino, id, now, off, dst)
 }
 
 // A reading is one read of a block, with what has gone wrong so far.
@@ -115,6 +117,11 @@ type reading struct {
 	errs  []error
 	bad   []file.BadCopy
 	kind  dc.Kind
+
+	// For a coded block:
+	degraded bool      // a data piece could not be read where it should be
+	pieces   []uint64  // the entries that a worker sends along
+	first    dc.NodeID // the node that it asks first
 }
 
 func (d *Data) readOneOf(
@@ -125,6 +132,13 @@ func (d *Data) readOneOf(
 		return 0, dc.Errorf(dc.Unavailable, "block.read", id.String(), "%w", errInBackup)
 	}
 	defer func() { d.suspectCopies(r.bad) }()
+	if file.Coded(nodes) {
+		n, err := r.readCoded(ctx, nodes, off, dst)
+		r.nodes = slices.DeleteFunc(r.nodes, func(e dc.NodeID) bool { return file.HolderOf(e).Code != 0 })
+		if err == nil || len(r.nodes) == 0 {
+			return n, err
+		}
+	}
 	if self := d.c.Node(); d.cfg.Store != nil && slices.Contains(nodes, self) { // not hedged: a read of the disk into dst cannot be given up
 		n, err := d.cfg.Store.Read(id, off, dst)
 		if err == nil {
@@ -160,6 +174,9 @@ func (r *reading) race(ctx context.Context, off int64, bytes int) ([]byte, error
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	order := d.readOrder(r.nodes, bytes)
+	if at := slices.Index(order, r.first); at > 0 {
+		order = slices.Insert(slices.Delete(order, at, at+1), 0, r.first)
+	}
 	answers := make(chan answer, len(order))
 	var late <-chan time.Time
 	asked := 0
@@ -170,7 +187,7 @@ func (r *reading) race(ctx context.Context, off int64, bytes int) ([]byte, error
 		n, began := order[asked], time.Now()
 		asked, late = asked+1, time.After(usual.late(hedgeLeast, hedgeMost))
 		d.writes.Go(func() {
-			data, err := d.readPart(ctx, n, r.ino, id, off, bytes)
+			data, err := d.readPart(ctx, n, r.ino, id, r.pieces, off, bytes)
 			if err == nil {
 				usual.add(time.Since(began))
 			}
@@ -223,16 +240,21 @@ func (d *Data) readOrder(nodes []dc.NodeID, bytes int) []dc.NodeID {
 // failed takes in that node n has not given the bytes.
 func (r *reading) failed(ctx context.Context, n dc.NodeID, err error) {
 	r.nodes = slices.DeleteFunc(r.nodes, func(o dc.NodeID) bool { return o == n })
+	r.noteFailure(ctx, file.BadCopy{Block: r.id, Node: n}, err)
+}
+
+func (r *reading) noteFailure(ctx context.Context, record file.BadCopy, err error) {
+	n := record.Node
 	r.errs = append(r.errs, err)
 	switch dc.KindOf(err) {
 	case dc.Corrupt:
 		if r.kind == dc.NotFound {
 			r.kind = dc.Corrupt
 		}
-		r.bad = append(r.bad, file.BadCopy{Block: r.id, Node: n})
+		r.bad = append(r.bad, record)
 		r.d.c.cfg.Log.Error("a replica of a block is damaged", "node", n, "block", r.id.String(), "err", err)
 	case dc.NotFound:
-		r.bad = append(r.bad, file.BadCopy{Block: r.id, Node: n})
+		r.bad = append(r.bad, record)
 	default:
 		r.kind = dc.Unavailable // whatever the others have: its copy may be good
 		if ctx.Err() == nil {
@@ -252,13 +274,13 @@ func (d *Data) ReadFrom(ctx context.Context, n dc.NodeID, id file.BlockID, off i
 		return d.cfg.Store.Read(id, off, dst)
 	}
 	return inParts(off, dst, func(off int64, bytes int) ([]byte, error) {
-		return d.readPart(ctx, n, 0, id, off, bytes)
+		return d.readPart(ctx, n, 0, id, nil, off, bytes)
 	})
 }
 
 // readPart asks another node for bytes of a block, and verifies them.
 func (d *Data) readPart(
-	ctx context.Context, n dc.NodeID, ino file.Ino, id file.BlockID, off int64, bytes int,
+	ctx context.Context, n dc.NodeID, ino file.Ino, id file.BlockID, pieces []uint64, off int64, bytes int,
 ) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
@@ -267,6 +289,7 @@ func (d *Data) readPart(
 		q := &dcpb.BlockReadRequest{Header: h, Block: id.Bytes(), Off: off, Len: uint32(bytes), Verifies: true}
 		if d.cfg.Worker {
 			q.Ino, q.FileOff, q.Snapshot = uint64(ino), file.OffsetOf(ctx), uint64(file.SnapshotOf(ctx))
+			q.Pieces = pieces
 		}
 		return q
 	}

@@ -94,7 +94,9 @@ func (d *Data) syncExtents(ctx context.Context, extents []file.Extent) error {
 		missing map[file.BlockID]bool
 		err     error
 	}
-	extents = slices.DeleteFunc(slices.Clone(extents), func(e file.Extent) bool { return file.Restoring(e.Nodes) })
+	extents = slices.DeleteFunc(slices.Clone(extents), func(e file.Extent) bool {
+		return file.Restoring(e.Nodes) || file.Coded(e.Nodes) // a row names only pieces that are on disk
+	})
 	held := map[dc.NodeID]map[file.BlockID]bool{}
 	for _, e := range extents {
 		for _, n := range e.Nodes {

@@ -72,6 +72,11 @@ func (d *Data) Configure(ctx context.Context, dir file.Ino, s file.Settings) err
 	if err := d.c.cfg.Formats.Check(dc.Format012); err != nil {
 		return err
 	}
+	if s.Coding != 0 { // a leader of 0.13 would ignore it
+		if err := d.c.cfg.Formats.Check(dc.Format014); err != nil {
+			return err
+		}
+	}
 	if nodes := len(d.nodes()); int(s.Replicas) > max(nodes, file.Replicas) {
 		return dc.Errorf(dc.Invalid, "", "", "%d copies need as many nodes, but only %d can take blocks now",
 			s.Replicas, nodes)

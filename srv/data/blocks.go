@@ -54,7 +54,8 @@ type Blocks struct {
 	puts   chan struct{} // blocks being received
 	passes chan struct{} // blocks being passed on
 	opened time.Time
-	peers  Peers // nil until SetPeers
+	peers  Peers      // nil until SetPeers
+	pieces piecePeers // the same, if they can
 	kept   kept
 	retain func(file.BlockID) bool
 
@@ -83,22 +84,31 @@ func newBlocks(store blockStore) *Blocks {
 func (b *Blocks) SetRetain(retain func(file.BlockID) bool) { b.retain = retain }
 
 // SetPeers says how the service reaches the others. It must be called before the service serves; without, it deletes what it is told to.
-func (b *Blocks) SetPeers(p Peers) { b.peers = p }
+func (b *Blocks) SetPeers(p Peers) {
+	b.peers = p
+	b.pieces, _ = p.(piecePeers)
+}
 
 // Register adds the service to a server.
 func (b *Blocks) Register(r grpc.ServiceRegistrar) { dcpb.RegisterBlockServer(r, b) }
 
-// Read reads a part of a block, 1 MiB at most.
-func (b *Blocks) Read(_ context.Context, q *dcpb.BlockReadRequest) (*dcpb.BlockReadReply, error) {
+// Read reads a part of a block, 1 MiB at most, or up to a whole piece.
+func (b *Blocks) Read(ctx context.Context, q *dcpb.BlockReadRequest) (*dcpb.BlockReadReply, error) {
 	id, err := file.ParseBlockID(q.Block)
 	if err != nil {
 		return nil, err
 	}
+	if len(q.Pieces) > 0 {
+		return b.readPieces(ctx, id, q)
+	}
 	size, here := b.store.Size(id)
 	if !here { // it may be in a moment, and an empty answer would say that it ends here
-		size = maxReadBytes
+		size = dc.MaxBlockBytes
 	}
-	dst := make([]byte, min(q.Len, maxReadBytes, uint32(size)))
+	if id == id.Whole() {
+		size = min(size, maxReadBytes)
+	}
+	dst := make([]byte, min(q.Len, uint32(size)))
 	var n int
 	var sums file.Sums
 	if q.Verifies {

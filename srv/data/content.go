@@ -248,8 +248,8 @@ func (s *Service) Held(ctx context.Context, q *dcpb.DataHeldRequest) (*dcpb.Data
 			if err != nil {
 				return err
 			}
-			h, ok := data.Held(rd, id)
-			here := ok && slices.Contains(h.Nodes, node)
+			h, ok := data.Held(rd, id.Whole())
+			here := ok && file.Names(h.Nodes, node, id)
 			out.Ordered = append(out.Ordered, !here && data.AwaitsDeletion(rd, b, node))
 			out.Held, out.Elsewhere = append(out.Held, here), append(out.Elsewhere, ok && !here)
 		}

@@ -88,7 +88,9 @@ func (b *Blocks) Fetch(ctx context.Context, q *dcpb.BlockFetchRequest) (*dcpb.Bl
 	out := &dcpb.BlockFetchReply{}
 	for _, f := range q.Blocks {
 		id, err := file.ParseBlockID(f.Block)
-		if err == nil {
+		if err == nil && len(f.Deliver) > 0 {
+			err = b.deliver(ctx, id, f)
+		} else if err == nil {
 			err = b.fetchOne(ctx, id, f)
 		}
 		x := &dcpb.BlockFetched{}
@@ -101,7 +103,7 @@ func (b *Blocks) Fetch(ctx context.Context, q *dcpb.BlockFetchRequest) (*dcpb.Bl
 		return nil, err
 	}
 	for i, f := range q.Blocks {
-		if id, err := file.ParseBlockID(f.Block); err == nil && out.Blocks[i].Kind == 0 {
+		if id, err := file.ParseBlockID(f.Block); err == nil && out.Blocks[i].Kind == 0 && len(f.Deliver) == 0 {
 			if err := b.stillHere(id); err != nil {
 				out.Blocks[i].Kind, out.Blocks[i].Err = 1+int32(dc.KindOf(err)), err.Error()
 			}
@@ -122,7 +124,7 @@ func (b *Blocks) stillHere(id file.BlockID) error {
 func (b *Blocks) fetchOne(ctx context.Context, id file.BlockID, f *dcpb.BlockFetch) error {
 	const op = "block.fetch"
 	b.kept.add(id) // before it is looked for: from here on nothing deletes it
-	err := b.store.Verify(id)
+	err := b.verify(id)
 	if err == nil {
 		return nil
 	}
@@ -130,6 +132,9 @@ func (b *Blocks) fetchOne(ctx context.Context, id file.BlockID, f *dcpb.BlockFet
 	if f.Size == 0 || f.Size > dc.MaxBlockBytes {
 		return dc.Errorf(dc.Invalid, op, id.String(), "invalid block size of %d bytes: it must be 1 to %d",
 			f.Size, dc.MaxBlockBytes)
+	}
+	if id != id.Whole() {
+		return b.fetchPiece(ctx, file.BlockPut{Block: id, Replace: damaged, Uncompressed: f.Uncompressed}, f.Nodes)
 	}
 	data := make([]byte, f.Size)
 	var errs []error
@@ -163,7 +168,7 @@ func (b *Blocks) Verify(ctx context.Context, q *dcpb.BlockVerifyRequest) (*dcpb.
 			return nil, dc.Wrap(err, "block.verify", "")
 		}
 		kind := int32(0)
-		if err := b.store.Verify(id); err != nil {
+		if err := b.verify(id); err != nil {
 			kind = 1 + int32(dc.KindOf(err))
 		}
 		out.Kinds = append(out.Kinds, kind)

@@ -20,6 +20,13 @@ func (s *Service) checkBlockRead(ctx context.Context, c *guard.Call, q *dcpb.Blo
 	if q.Ino == 0 || len(q.Block) == 0 {
 		return dc.Errorf(dc.Denied, "block.read", "", "a worker must name the block and the file that has it")
 	}
+	if len(q.Pieces) > maxReadEntries {
+		return dc.Errorf(dc.Invalid, "block.read", "", "%d pieces exceed the limit of %d", len(q.Pieces), maxReadEntries)
+	}
+	// This node will ask those nodes, and decode from their answers.
+	q.Pieces = slices.DeleteFunc(q.Pieces, func(e uint64) bool {
+		return s.checkHolder(uint64(file.HolderOf(dc.NodeID(e)).Node)) != nil
+	})
 	a := file.Access{
 		Ino: file.Ino(q.Ino), Want: reading, Block: q.Block, Off: q.FileOff, Snapshot: file.SnapshotID(q.Snapshot),
 	}

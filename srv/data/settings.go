@@ -3,6 +3,8 @@ package data
 import (
 	"context"
 
+	"missingos/srv/data/internal/replication"
+
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
@@ -17,6 +19,9 @@ func (s *Service) Configure(ctx context.Context, q *dcpb.DataConfigureRequest) (
 	if err := change.Check(); err != nil {
 		return nil, err
 	}
+	if err := s.checkCoding(ctx, change.Coding); err != nil {
+		return nil, err
+	}
 	if change.Trash > 0 {
 		if err := s.announceTrash(ctx, q.Header); err != nil {
 			return nil, err
@@ -29,6 +34,17 @@ func (s *Service) Configure(ctx context.Context, q *dcpb.DataConfigureRequest) (
 		s.awaitLayouts(ctx, dc.GroupID(q.Header.GetGroup()))
 	}
 	return out, err
+}
+
+// checkCoding refuses a change of the setting `code` that the cluster cannot follow.
+func (s *Service) checkCoding(ctx context.Context, c file.Coding) error {
+	if c == 0 {
+		return nil
+	}
+	if err := s.cfg.Formats.Check(dc.Format014); err != nil || c.Code() == 0 {
+		return err
+	}
+	return replication.CheckCode(ctx, s.cfg.Care, c.Code())
 }
 
 // checkConfigure requires the right to write all that the settings hold for.

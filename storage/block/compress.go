@@ -48,6 +48,19 @@ func promising(data []byte) bool {
 	return saved >= probes*probeBytes/(2*leastGain)
 }
 
+// CompressedBytes tells how long data would be in a store that compresses.
+func CompressedBytes(data []byte) int {
+	if !promising(data) {
+		return len(data)
+	}
+	buf := Borrow(compressRoom(len(data)))
+	defer GiveBack(buf)
+	if small, table := compress(data, *buf); table != nil {
+		return len(small)
+	}
+	return len(data)
+}
+
 // compressRoom is how long a buffer compress needs.
 func compressRoom(bytes int) int { return bytes + s2.MaxEncodedLen(min(bytes, unitBytes)) }
 

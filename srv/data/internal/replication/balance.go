@@ -185,7 +185,8 @@ func (c *Manager) chooseMoves(ctx context.Context, givers, takers []quota) (move
 			c.mu.Lock()
 			for _, h := range page {
 				if to := c.takerOf(h, from, takers); to != nil {
-					from.bytes, to.bytes = from.bytes-int64(h.Bytes), to.bytes-int64(h.Bytes)
+					bytes := int64(recordBytes(entryOn(h.Nodes, from.node), h.Bytes))
+					from.bytes, to.bytes = from.bytes-bytes, to.bytes-bytes
 					h.shiftFrom, h.shiftTo = from.node, to.node
 					moves, at.found = append(moves, h), true
 				}
@@ -199,13 +200,16 @@ func (c *Manager) chooseMoves(ctx context.Context, givers, takers []quota) (move
 // takerOf chooses where a block is to move, or returns nil. That is the node with the most to take, unless copysets
 // matter: then it is one that forms a copyset with the other holders, or that all groups choose to do so.
 func (c *Manager) takerOf(h held, from quota, takers []quota) (best *quota) {
-	if from.bytes < int64(h.Bytes) || slices.ContainsFunc(h.Nodes, func(n dc.NodeID) bool { return !c.members[n].Up }) {
+	bytes := int64(recordBytes(entryOn(h.Nodes, from.node), h.Bytes))
+	if from.bytes < bytes || anyOn(c.members, h.Nodes, Member.down) {
 		return nil
 	}
-	rest := drop(h.Nodes, from.node)
+	rest := drop(nodesOf(h.Nodes), from.node)
 	thirds, matter := c.thirdsOf(rest)
 	score := func(q *quota) uint64 {
 		switch {
+		case file.Coded(h.Nodes):
+			return setOf(rest).affinity(q.node)
 		case !matter:
 			return uint64(q.bytes)
 		case slices.Contains(thirds, q.node):
@@ -218,7 +222,7 @@ func (c *Manager) takerOf(h held, from quota, takers []quota) (best *quota) {
 			best = q
 		}
 	}
-	if best == nil || best.bytes < int64(h.Bytes) {
+	if best == nil || best.bytes < bytes {
 		return nil
 	}
 	return best
@@ -255,21 +259,28 @@ func (c *Manager) parts() float64 { return float64(max(c.groups.Load(), 1)) }
 
 // mayShift tells whether a copy can move from one node to another without spreading the block worse.
 func (c *Manager) mayShift(h held, from, to dc.NodeID) bool {
-	if !slices.Contains(h.Nodes, from) || slices.Contains(h.Nodes, to) || !c.accepts(h, to, time.Now()) {
+	if entryOn(h.Nodes, from) == 0 || entryOn(h.Nodes, to) != 0 || !c.accepts(h, to, time.Now()) {
 		return false
 	}
-	rest := drop(h.Nodes, from)
+	rest := drop(nodesOf(h.Nodes), from)
 	zf, rf := c.shared(from, rest)
 	zt, rt := c.shared(to, rest)
 	return zt < zf || zt == zf && rt <= rf
 }
 
-// shift plans the move of a whole block's copy from one node to another, if that makes nothing worse.
+// shift plans the move of a copy or piece from one node to another, if that makes nothing worse.
 func (c *Manager) shift(h held, from, to dc.NodeID) (task, bool) {
 	if len(h.up) != len(h.Nodes) || !c.mayShift(h, from, to) {
 		return task{}, false
 	}
-	t := task{block: h.Block, bytes: h.Bytes, class: classBalance, copies: len(h.Nodes), target: to, from: h.up, was: h.Nodes, now: slices.Clone(h.Nodes)}
-	t.now[slices.Index(h.Nodes, from)], t.layout = to, h.Layout
+	t := newTask(h, classBalance, len(h.Nodes))
+	if file.Coded(h.Nodes) {
+		if file.HolderOf(entryOn(h.Nodes, from)).Code == 0 { // a copy beside pieces is about to go
+			return t, false
+		}
+		return movePiece(t, h, entryOn(h.Nodes, from), to)
+	}
+	t.target, t.now = to, slices.Clone(h.Nodes)
+	t.now[slices.Index(h.Nodes, from)] = to
 	return t, true
 }

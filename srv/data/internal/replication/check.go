@@ -52,7 +52,7 @@ func (c *Manager) Check(ctx context.Context, q *dcpb.DataCheckRequest) (*dcpb.Da
 			if q.Repair {
 				c.Note(h.Block, 0)
 				for _, n := range h.bad {
-					c.Note(h.Block, n)
+					c.Note(recordOf(h.Block, n).Block, nodeOf(n))
 				}
 			}
 		}
@@ -78,24 +78,21 @@ func (c *Manager) heardPage(ctx context.Context, from file.BlockID, limit int) (
 
 // inDoubt tells whether no node has said that it has a good copy of a block, and one that may have has not been heard from.
 func inDoubt(members map[dc.NodeID]Member, h held) bool {
-	return !h.deleted && !file.Restoring(h.Nodes) && len(h.up) == 0 && len(keep(members, h)) > 0
+	return !h.deleted && !file.Restoring(h.Nodes) && !readable(h.up) && readable(keep(members, h))
 }
 
 // readAll has the nodes read the blocks of a page. It returns a finding for each node that has not done so.
 func (c *Manager) readAll(
 	ctx context.Context, members map[dc.NodeID]Member, page []held, corrupt map[file.BadCopy]bool,
 ) (unread []*dcpb.DataFinding) {
-	asked := map[dc.NodeID][]int{}
+	asked := map[dc.NodeID][]question{}
 	for i, h := range page {
-		for _, n := range h.up {
-			asked[n] = append(asked[n], i)
+		for _, e := range h.up {
+			asked[nodeOf(e)] = append(asked[nodeOf(e)], question{&page[i], e})
 		}
 	}
 	for n, which := range asked {
-		ids := make([]file.BlockID, len(which))
-		for i, at := range which {
-			ids[i] = page[at].Block
-		}
+		ids := recordsIn(which)
 		each, err := c.cfg.Stores.VerifyBlocks(ctx, n, ids)
 		if err != nil {
 			unread = append(unread, &dcpb.DataFinding{
@@ -104,10 +101,10 @@ func (c *Manager) readAll(
 			})
 			continue
 		}
-		for i, at := range which {
-			if h := &page[at]; each[i] != nil {
-				corrupt[file.BadCopy{Block: h.Block, Node: n}] = dc.KindOf(each[i]) == dc.Corrupt
-				h.up, h.bad = drop(h.up, n), append(h.bad, n)
+		for i, q := range which {
+			if h := q.h; each[i] != nil {
+				corrupt[recordOf(h.Block, q.entry)] = dc.KindOf(each[i]) == dc.Corrupt
+				h.up, h.bad = drop(h.up, q.entry), append(h.bad, q.entry)
 			}
 		}
 	}
@@ -118,17 +115,16 @@ func findings(members map[dc.NodeID]Member, h held, corrupt map[file.BadCopy]boo
 	find := func(what, format string, args ...any) {
 		all = append(all, &dcpb.DataFinding{What: what, Where: "block " + h.Block.String(), Text: fmt.Sprintf(format, args...)})
 	}
-	name := func(n dc.NodeID) string {
-		if m := members[n]; m.Name != "" {
-			return m.Name
-		}
-		return n.String()
-	}
+	name := func(e dc.NodeID) string { return cmp.Or(members[nodeOf(e)].Name, nodeOf(e).String()) }
 	for _, n := range h.bad {
-		if corrupt[file.BadCopy{Block: h.Block, Node: n}] {
-			find("corrupt", "the copy on %s is damaged", name(n))
+		what := "copy"
+		if file.HolderOf(n).Code != 0 {
+			what = "piece"
+		}
+		if corrupt[recordOf(h.Block, n)] {
+			find("corrupt", "the %s on %s is damaged", what, name(n))
 		} else {
-			find("missing", "%s should have a copy, but does not", name(n))
+			find("missing", "%s should have a %s, but does not", name(n), what)
 		}
 	}
 	keep := keep(members, h)
@@ -141,6 +137,10 @@ func findings(members map[dc.NodeID]Member, h held, corrupt map[file.BadCopy]boo
 	switch {
 	case inDoubt(members, h) && h.unasked != nil:
 		find("unasked", "it is unknown whether it has a good copy: %v", h.unasked)
+	case file.Coded(h.Nodes):
+		if what, text := pieceFinding(h, keep); what != "" {
+			find(what, "%s", text)
+		}
 	case inDoubt(members, h):
 		find("unasked",
 			"it is unknown whether it has a good copy: %d of its nodes, such as %s, have not been heard from",
@@ -153,6 +153,20 @@ func findings(members map[dc.NodeID]Member, h held, corrupt map[file.BadCopy]boo
 		find("surplus", "it has %d copies, but should have %d", len(h.Nodes), wanted)
 	}
 	return all
+}
+
+// pieceFinding says what is wrong with a coded block as a whole, if anything is.
+func pieceFinding(h held, keep []dc.NodeID) (what, text string) {
+	switch s := stripeOf(h, keep); {
+	case !readable(keep):
+		return "lost", "too few good pieces are left, except perhaps on dead or removed nodes"
+	case !readable(h.up):
+		return "unasked", fmt.Sprintf("it is unknown whether it has enough good pieces: "+
+			"%d of its nodes have not been heard from", len(keep)-len(h.up))
+	case s.code != 0 && s.lacking(h, keep) > 0 && len(h.bad) == 0:
+		return "few", fmt.Sprintf("it has %d pieces, but should have %d", len(s.entries), s.code.Pieces())
+	}
+	return "", ""
 }
 
 // restoreFindings gives one finding for all blocks of a page that a restore has not finished with.

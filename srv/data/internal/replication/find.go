@@ -20,6 +20,7 @@ const findTimeout = 2 * time.Second
 //
 // A walk waits while its class of the queue is full. A node that is gone therefore has a second walk, for classLast,
 // which skips the blocks with more than one copy left and so runs ahead.
+// The walk for classCode has no node, and goes through the rows.
 type walk struct {
 	node  dc.NodeID
 	class int
@@ -97,7 +98,8 @@ func (c *Manager) repeat(ctx context.Context, woken <-chan struct{}, step func()
 // advance queues what the next page of a walk needs, and tells whether there was one.
 func (c *Manager) advance(ctx context.Context, w *walk) bool {
 	c.mu.Lock()
-	full := c.queue[w.class].blocks > maxQueued-scanPage || w.loss && c.queue[classLast].blocks > maxQueued-scanPage
+	isFull := func(class int) bool { return c.queue[class].blocks > maxQueued-scanPage }
+	full := isFull(w.class) || w.loss && isFull(classLast) || w.class == classFew && isFull(classInPlace)
 	c.mu.Unlock()
 	if full {
 		return false
@@ -106,6 +108,10 @@ func (c *Manager) advance(ctx context.Context, w *walk) bool {
 	ids, last := c.index.list(w.node, w.after, scanPage)
 	look, err := ids, error(nil)
 	switch {
+	case w.class == classCode:
+		ids, look, err = c.toConvert(w.after)
+		last = len(ids) < scanPage
+		retry.Sleep(ctx, scanBetween)
 	case w.class == classLast:
 		look, err = c.withOneCopy(members, ids)
 	case w.loss && !members[w.node].Up: // its return makes a scan due
@@ -138,14 +144,14 @@ func (c *Manager) advance(ctx context.Context, w *walk) bool {
 	return len(ids) > 0
 }
 
-// withOneCopy selects the blocks whose rows name exactly one node that is not gone.
+// withOneCopy selects the blocks that would not survive another loss, by their rows.
 func (c *Manager) withOneCopy(members map[dc.NodeID]Member, ids []file.BlockID) (selected []file.BlockID, err error) {
 	if len(ids) == 0 {
 		return nil, nil
 	}
 	err = c.r.Local(func(rd storage.Reader) error {
 		for _, id := range ids {
-			if h, ok := data.Held(rd, id); ok && len(keep(members, held{Holding: h})) == 1 {
+			if h, ok := data.Held(rd, id.Whole()); ok && file.Spare(keep(members, held{Holding: h})) == 0 {
 				selected = append(selected, id)
 			}
 		}

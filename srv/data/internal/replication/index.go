@@ -22,6 +22,7 @@ const (
 
 // blockIndex lists the blocks of each node. It lives in the leader's memory: a new leader builds it from the block
 // rows, and data.Placed events keep it current. It only says where to look. Every decision is made from the row.
+// Pieces are listed under their own ids, which come after those of all blocks.
 type blockIndex struct {
 	mu       sync.Mutex
 	nodes    map[dc.NodeID]*blockSet
@@ -48,7 +49,7 @@ func (x *blockIndex) build(local func(func(storage.Reader) error) error) (comple
 			for _, n := range h.Nodes {
 				x.addLocked(n, h.Block)
 			}
-			if len(h.Nodes) == file.Replicas {
+			if len(h.Nodes) == file.Replicas && !file.Coded(h.Nodes) {
 				x.copysets.add(h.Nodes[0], h.Nodes[1], h.Nodes[2])
 			}
 			x.built = h.Block
@@ -75,21 +76,23 @@ func (x *blockIndex) apply(e data.Placed) {
 
 func (x *blockIndex) applyLocked(e data.Placed) {
 	for _, n := range e.Was {
-		if set := x.nodes[dc.NodeID(n)]; set != nil && !slices.Contains(e.Now, n) {
-			if set.remove(e.Block); len(set.pages) == 0 {
-				delete(x.nodes, dc.NodeID(n))
+		r := recordOf(e.Block, dc.NodeID(n))
+		if set := x.nodes[r.Node]; set != nil && !slices.Contains(e.Now, n) {
+			if set.remove(r.Block); len(set.pages) == 0 {
+				delete(x.nodes, r.Node)
 			}
 		}
 	}
 	for _, n := range e.Now {
 		x.addLocked(dc.NodeID(n), e.Block)
 	}
-	if len(e.Now) == file.Replicas {
+	if len(e.Now) == file.Replicas && file.HolderOf(dc.NodeID(e.Now[0])).Code == 0 {
 		x.copysets.add(dc.NodeID(e.Now[0]), dc.NodeID(e.Now[1]), dc.NodeID(e.Now[2]))
 	}
 }
 
-func (x *blockIndex) addLocked(n dc.NodeID, id file.BlockID) {
+func (x *blockIndex) addLocked(entry dc.NodeID, block file.BlockID) {
+	n, id := nodeOf(entry), recordOf(block, entry).Block
 	if x.nodes == nil {
 		x.nodes = map[dc.NodeID]*blockSet{}
 	}
@@ -241,6 +244,9 @@ func (c *Manager) Hear(events []any) {
 		if w, ok := e.(data.CopiesWanted); ok {
 			c.hearWanted(w)
 		}
+		if changed, ok := e.(data.CodingChanged); ok {
+			c.hearCoding(changed)
+		}
 		placed, ok := e.(data.Placed)
 		if !ok {
 			continue
@@ -253,7 +259,7 @@ func (c *Manager) Hear(events []any) {
 		}
 		// A late writer or an arriving slot can name a node after the walk over its blocks has passed.
 		members := c.view.Load().members
-		if slices.ContainsFunc(placed.Now, func(n uint64) bool { return members[dc.NodeID(n)].leaving() }) {
+		if slices.ContainsFunc(placed.Now, func(n uint64) bool { return members[nodeOf(dc.NodeID(n))].leaving() }) {
 			c.Note(placed.Block, 0)
 		}
 	}

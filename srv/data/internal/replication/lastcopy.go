@@ -80,8 +80,9 @@ func (c *Manager) searchPage(ctx context.Context, members map[dc.NodeID]Member, 
 	c.searches.mu.Lock()
 	defer c.searches.mu.Unlock()
 	for _, h := range page {
-		has := slices.Contains(h.Nodes, n) && !slices.Contains(h.bad, n) && !h.deleted
-		if !has || len(drop(h.up, n)) > 0 || file.Restoring(h.Nodes) {
+		has := entryOn(h.Nodes, n) != 0 && entryOn(h.bad, n) == 0 && !h.deleted
+		others := selected(h.up, func(x file.Holder) bool { return x.Node != n })
+		if !has || readable(others) || file.Restoring(h.Nodes) {
 			continue
 		}
 		if h.unasked != nil {
@@ -116,9 +117,10 @@ func (s *search) counts(n dc.NodeID) bool {
 func (all *searches) hear(e data.Placed) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	for _, n := range e.Now {
-		s := all.byNode[dc.NodeID(n)]
-		if s != nil && !slices.ContainsFunc(e.Now, func(o uint64) bool { return o != n && s.counts(dc.NodeID(o)) }) {
+	for n, s := range all.byNode {
+		now := dc.ConvertIDs[dc.NodeID](e.Now)
+		others := selected(now, func(x file.Holder) bool { return x.Node != n && s.counts(x.Node) })
+		if entryOn(now, n) != 0 && !readable(others) {
 			s.found, s.done = e.Block.String(), true
 		}
 	}
@@ -157,6 +159,11 @@ func (c *Manager) MissingCopies() int {
 	for n, blocks := range s.copies { // these take copies on nodes that are down for good ones
 		if blocks > 0 && n.wanted >= file.Replicas {
 			lost = max(lost, file.Replicas-n.has)
+		}
+	}
+	for _, sum := range s.codes {
+		if spare := slices.IndexFunc(sum.Spare, func(blocks uint64) bool { return blocks > 0 }); spare >= 0 {
+			lost = max(lost, file.Replicas-1-spare)
 		}
 	}
 	return down + lost

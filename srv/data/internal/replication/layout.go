@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -48,7 +49,11 @@ func (c *Manager) hearWanted(w data.CopiesWanted) {
 }
 
 // recountSoonLocked brings status up to date, with scans that take at most a hundredth of the time.
-func (c *Manager) recountSoonLocked() { c.dueAfterLocked(max(c.cfg.Every/2, 100*c.status.countTook)) }
+func (c *Manager) recountSoonLocked() { c.recountAfterLocked(0) }
+
+func (c *Manager) recountAfterLocked(d time.Duration) {
+	c.dueAfterLocked(max(d, c.cfg.Every/2, 100*c.status.countTook))
+}
 
 // withoutSurplus gives a block's nodes without those of keep that are not needed.
 func (c *Manager) withoutSurplus(h held, keep []dc.NodeID) []dc.NodeID {

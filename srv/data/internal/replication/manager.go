@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"missingos/srv/dcpb"
+
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
@@ -41,6 +43,8 @@ type Member struct {
 
 // open tells whether the node may take blocks.
 func (m Member) open() bool { return m.Up && !m.Drain && !m.Removed }
+
+func (m Member) down() bool { return !m.Up }
 
 // gone tells whether what the node holds counts no more.
 func (m Member) gone() bool { return m.Dead || m.Removed }
@@ -80,13 +84,14 @@ const (
 	balanceEvery = 30
 	hearWithin   = 15 * time.Second // after it began, a leader expects nodes to be heard from
 	lookTimeout  = 5 * time.Second
-	classes      = 6
-	classLast    = 0 // one copy is left
+	classes      = 7
+	classLast    = 0 // the block would not survive another loss
 	classFew     = 1
-	classInPlace = 2 // enough copies, one of them bad
+	classInPlace = 2 // a copy or piece is bad or missing, but there are enough copies, or two pieces to spare
 	classDrain   = 3
 	classSurplus = 4
-	classBalance = 5
+	classCode    = 5 // from copies to pieces, or back
+	classBalance = 6
 	scanPage     = 512
 	scanBetween  = 5 * time.Millisecond // between pages, so that a round is no burden
 	// scanRest, for each block that a scan has counted, is the pause before the next: about three times what it took.
@@ -115,35 +120,37 @@ type Manager struct {
 	changes   atomic.Uint64 // how often a block was added, deleted or moved
 
 	// mu also covers planning, which does no I/O.
-	mu         sync.Mutex
-	members    map[dc.NodeID]Member // those of view
-	nodes      map[dc.NodeID]*nodeState
-	targets    *targetList
-	claim      claim
-	unbalanced int64     // bytes that balancing has yet to move, at most
-	avoidUntil time.Time // the latest of any node
-	entries    map[file.BlockID]*entry
-	queue      [classes]classQueue
-	batches    int // under way
-	walks      []*walk
-	retries    map[file.BlockID]bool // to be looked at again at retryAt
-	retryAt    time.Time
-	retry      time.Duration
-	dueAt      time.Time // of the next scan
-	restUntil  time.Time // no scan starts earlier
-	scanning   bool
-	recount    bool                                // blocks were moved during the last scan
-	checking   bool                                // a page of noted blocks is being looked at
-	holds      map[dc.NodeID]int64                 // bytes that nodes should hold by the last round and what was moved since
-	noted      map[file.BlockID]map[dc.NodeID]bool // reported: to be looked at, with the nodes whose copies are in doubt
-	bad        map[file.BadCopy]bool               // found to be bad by reading, and not put right yet; in a round: whether it was met
-	status     counts
+	mu          sync.Mutex
+	members     map[dc.NodeID]Member // those of view
+	nodes       map[dc.NodeID]*nodeState
+	targets     *targetList
+	claim       claim
+	unbalanced  int64     // bytes that balancing has yet to move, at most
+	avoidUntil  time.Time // the latest of any node
+	pausedUntil time.Time // classCode waits for a backup
+	entries     map[file.BlockID]*entry
+	queue       [classes]classQueue
+	batches     int // under way
+	walks       []*walk
+	retries     map[file.BlockID]bool // to be looked at again at retryAt
+	retryAt     time.Time
+	retry       time.Duration
+	dueAt       time.Time // of the next scan
+	restUntil   time.Time // no scan starts earlier
+	scanning    bool
+	recount     bool                                   // blocks were moved during the last scan
+	checking    bool                                   // a page of noted blocks is being looked at
+	holds       map[dc.NodeID]int64                    // bytes that nodes should hold by the last round and what was moved since
+	noted       map[file.BlockID]map[file.BadCopy]bool // to be looked at, with the records that are in doubt
+	bad         map[file.BadCopy]bool                  // found to be bad by reading, and not put right yet; in a round: whether it was met
+	status      counts
 }
 
 // counts is what status tells.
 type counts struct {
 	blocks, bytes    uint64
 	copies           map[copyCount]uint64
+	codes            map[file.Code]*dcpb.DataCodeStatus
 	lost, short      uint64
 	lostBlocks       []file.BlockID
 	wanted           int
@@ -179,7 +186,8 @@ func New(cfg Config, r replica.Replica, propose Proposer, log *slog.Logger) *Man
 		wakeChecker: make(chan struct{}, 1), wakeFinder: make(chan struct{}, 1),
 		wakeScanner: make(chan struct{}, 1), wakeWorker: make(chan struct{}, 1),
 		polled: map[dc.NodeID]bool{}, nodes: map[dc.NodeID]*nodeState{}, entries: map[file.BlockID]*entry{},
-		retries: map[file.BlockID]bool{}, noted: map[file.BlockID]map[dc.NodeID]bool{}, bad: map[file.BadCopy]bool{},
+		retries: map[file.BlockID]bool{}, noted: map[file.BlockID]map[file.BadCopy]bool{},
+		bad:      map[file.BadCopy]bool{},
 		retry:    retryFirst,
 		status:   counts{copies: map[copyCount]uint64{}, recentAt: time.Now(), advancedAt: time.Now()},
 		balancer: balancer{cursors: map[dc.NodeID]*cursor{}},
@@ -189,23 +197,24 @@ func New(cfg Config, r replica.Replica, propose Proposer, log *slog.Logger) *Man
 	return c
 }
 
-// Note has a block looked at soon. node, if not 0, is said to have a bad copy.
+// Note has a block looked at soon. node, if not 0, is said to have a bad copy, or the bad piece that id names.
 func (c *Manager) Note(id file.BlockID, node dc.NodeID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.noteLocked(id, node)
 }
 
-func (c *Manager) noteLocked(id file.BlockID, node dc.NodeID) {
+func (c *Manager) noteLocked(record file.BlockID, node dc.NodeID) {
+	id := record.Whole()
 	if c.noted[id] == nil {
 		if len(c.noted) >= maxNoted {
 			c.dueAfterLocked(0)
 			return
 		}
-		c.noted[id] = map[dc.NodeID]bool{}
+		c.noted[id] = map[file.BadCopy]bool{}
 	}
 	if node != 0 {
-		c.noted[id][node] = true
+		c.noted[id][file.BadCopy{Block: record, Node: node}] = true
 	}
 	chans.Wake(c.wakeChecker)
 }
@@ -284,7 +293,7 @@ func (c *Manager) sayLocked(text string) {
 	c.status.lastErr = text
 }
 
-var doings = [classes]string{"repairing", "repairing", "repairing", "draining", "tidying", "balancing"}
+var doings = [classes]string{"repairing", "repairing", "repairing", "draining", "tidying", "coding", "balancing"}
 
 // doingLocked names the most urgent work for status.
 func (c *Manager) doingLocked() string {

@@ -25,11 +25,12 @@ const (
 
 // A memberView is the members at one moment. It is never changed.
 type memberView struct {
-	members map[dc.NodeID]Member // without their stores
-	open    int                  // how many may take blocks
-	staying int                  // how many are neither gone nor draining
-	absent  []dc.NodeID          // down, dead or removed
-	goneAt  time.Time            // when the last one died or was removed
+	members  map[dc.NodeID]Member // without their stores
+	open     int                  // how many may take blocks
+	staying  int                  // how many are neither gone nor draining
+	absent   []dc.NodeID          // down, dead or removed
+	goneAt   time.Time            // when the last one died or was removed
+	topology topology
 }
 
 // nodeState is what the leader knows of a node's store, and what it has the node do.
@@ -170,6 +171,7 @@ func (c *Manager) setMembersLocked(changed []Member) {
 			v.absent = append(v.absent, m.Node)
 		}
 	}
+	v.topology = newTopology(maps.Values(v.members))
 	before := c.members
 	c.members, c.targets = v.members, nil
 	c.view.Store(v) // before the walks start, so that hear notes what they will not meet

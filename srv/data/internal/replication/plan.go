@@ -20,7 +20,7 @@ import (
 // A task is what one block needs: a copy on target (0: none), and its row to say now (nil: as it does).
 type task struct {
 	block  file.BlockID
-	bytes  int
+	bytes  int // that are read for it
 	layout file.Layout
 	class  int
 	copies int // good ones, before
@@ -29,6 +29,23 @@ type task struct {
 	was    []dc.NodeID
 	now    []dc.NodeID
 	gone   []dc.NodeID
+
+	blockBytes int
+	coding     data.BlockCoding
+	// The rest is for a block that has pieces or gets them.
+	spare    int         // losses that it survives, before
+	sources  []dc.NodeID // the entries to read
+	made     []dc.NodeID // the entries to store: one piece on target, unless the task converts
+	converts bool        // target makes a new form of the block, and delivers it
+	noGain   file.Code   // target has found that the code would save nothing
+	failedOn dc.NodeID   // if that was not target
+}
+
+func newTask(h held, class, copies int) task {
+	return task{
+		block: h.Block, bytes: h.Bytes, layout: h.Layout, class: class, copies: copies, from: h.up, was: h.Nodes,
+		blockBytes: h.Bytes, coding: h.Coding,
+	}
 }
 
 // A held is a block with what is known of its copies.
@@ -38,7 +55,10 @@ type held struct {
 	bad     []dc.NodeID // nodes that are up and have not, or not as it should be
 	unasked error       // why a node that is up has not said whether it has it
 	awaited bool        // an fsync waits for its second copy
-	deleted bool        // while its nodes were asked: what they said means nothing
+	deleted bool        // or converted, while its nodes were asked: what they said means nothing
+
+	youngFor   time.Duration // until it is old enough for its code
+	repairOnly bool          // a conversion has failed, which must not delay a repair
 
 	excluded           []dc.NodeID // nodes that have yet to delete a copy, or have just failed to fetch one
 	batched            []dc.NodeID // targets of batches that the block could join
@@ -77,8 +97,8 @@ func (c *Manager) round(ctx context.Context) error {
 			from = h.Block
 			c.count(&n, h)
 			doubt, unasked = doubt || inDoubt(members, h), cmp.Or(unasked, h.unasked)
-			for _, node := range h.Nodes {
-				holds[node] += int64(h.Bytes)
+			for _, e := range h.Nodes {
+				holds[nodeOf(e)] += int64(recordBytes(e, h.Bytes))
 			}
 			c.enqueue(h)
 		}
@@ -108,7 +128,7 @@ func (c *Manager) publish(n counts, holds map[dc.NodeID]int64, took time.Duratio
 	c.holds = holds
 	s := &c.status
 	s.blocks, s.bytes, s.copies, s.lost, s.lostBlocks, s.short, s.wanted = n.blocks, n.bytes, n.copies, n.lost, n.lostBlocks, n.short, n.wanted
-	s.counted, s.countTook, s.changes = time.Now(), took, n.changes
+	s.counted, s.countTook, s.changes, s.codes = time.Now(), took, n.changes, n.codes
 	c.mu.Unlock()
 	c.forgetUnmet()
 	if n.lost > 0 {
@@ -133,6 +153,7 @@ func (c *Manager) page(
 
 // rows reads the rows of ids or, if that is nil, up to limit rows after from.
 func (c *Manager) rows(from file.BlockID, ids []file.BlockID, limit int) (page []held, err error) {
+	clock := c.r.Clock()
 	err = c.r.Local(func(rd storage.Reader) error {
 		c.groups.Store(data.LoadShare(rd).GetGroups())
 		var all []data.Holding
@@ -140,13 +161,13 @@ func (c *Manager) rows(from file.BlockID, ids []file.BlockID, limit int) (page [
 			all = data.Holdings(rd, from, limit)
 		}
 		for _, id := range ids {
-			if h, ok := data.Held(rd, id); ok {
+			if h, ok := data.Held(rd, id.Whole()); ok {
 				all = append(all, h)
 			}
 		}
 		page = make([]held, len(all))
 		for i, h := range all {
-			page[i].Holding = h
+			page[i] = held{Holding: h, youngFor: time.Duration(max(h.Coding.DueMs-clock, 0)) * time.Millisecond}
 		}
 		return nil
 	})
@@ -159,17 +180,31 @@ const silentFor = 10 * time.Second
 // silences is when nodes last let a question of one caller time out. c.mu guards it.
 type silences map[dc.NodeID]time.Time
 
+// A question is about one entry of a block in a page.
+type question struct {
+	h     *held
+	entry dc.NodeID
+}
+
+func recordsIn(questions []question) []file.BlockID {
+	ids := make([]file.BlockID, len(questions))
+	for i, q := range questions {
+		ids[i] = recordOf(q.h.Block, q.entry).Block
+	}
+	return ids
+}
+
 // ask has the nodes that are up say which blocks of a page they have, all at the same time. A node that has let a
 // question time out lately is left out. If own is not nil, only the questions that are noted there count: a caller
 // that reports lost blocks must not go by the shorter deadline of a walk.
 func (c *Manager) ask(ctx context.Context, members map[dc.NodeID]Member, page []held, own silences) {
-	asked := map[dc.NodeID][]int{}
+	asked := map[dc.NodeID][]question{}
 	c.mu.Lock()
 	for i, h := range page {
-		for _, n := range h.Nodes {
-			_ = c.isBad(h.Block, n)
-			if m := members[n]; m.Up && !m.Removed {
-				asked[n] = append(asked[n], i)
+		for _, e := range h.Nodes {
+			_ = c.isBad(h.Block, e)
+			if n := nodeOf(e); members[n].Up && !members[n].Removed {
+				asked[n] = append(asked[n], question{&page[i], e})
 			}
 		}
 	}
@@ -178,24 +213,20 @@ func (c *Manager) ask(ctx context.Context, members map[dc.NodeID]Member, page []
 	all.SetLimit(maxAsking)
 	for n, which := range asked {
 		all.Go(func() error {
-			blocks := make([]file.BlockID, len(which))
-			for i, at := range which {
-				blocks[i] = page[at].Block
-			}
-			sizes, err := c.have(ctx, n, blocks, own)
+			sizes, err := c.have(ctx, n, recordsIn(which), own)
 			if err != nil {
 				err = fmt.Errorf("%s is up, but did not report its blocks: %w", cmp.Or(members[n].Name, n.String()), err)
 			}
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			for i, at := range which {
-				switch h := &page[at]; {
+			for i, q := range which {
+				switch h, e := q.h, q.entry; {
 				case err != nil: // neither good nor bad
 					h.unasked = err
-				case int(sizes[i]) == h.Bytes && !c.isBad(h.Block, n):
-					h.up = append(h.up, n)
+				case int(sizes[i]) == recordBytes(e, h.Bytes) && !c.isBad(h.Block, e):
+					h.up = append(h.up, e)
 				default:
-					h.bad = append(h.bad, n)
+					h.bad = append(h.bad, e)
 				}
 			}
 			return nil
@@ -234,7 +265,8 @@ func (c *Manager) markDeleted(page []held) error {
 			if len(h.bad) == 0 {
 				continue
 			}
-			if _, ok := data.Held(rd, h.Block); !ok {
+			now, ok := data.Held(rd, h.Block)
+			if !ok || !readable(h.up) && !slices.Equal(now.Nodes, h.Nodes) {
 				page[i] = held{Holding: h.Holding, deleted: true}
 			}
 		}
@@ -244,9 +276,9 @@ func (c *Manager) markDeleted(page []held) error {
 
 // isBad tells whether a copy was read and found bad, and notes that it was met. c.mu must be held.
 func (c *Manager) isBad(id file.BlockID, n dc.NodeID) bool {
-	_, bad := c.bad[file.BadCopy{Block: id, Node: n}]
+	_, bad := c.bad[recordOf(id, n)]
 	if bad {
-		c.bad[file.BadCopy{Block: id, Node: n}] = true
+		c.bad[recordOf(id, n)] = true
 	}
 	return bad
 }
@@ -274,7 +306,7 @@ func (c *Manager) forgetUnmet() {
 func keep(members map[dc.NodeID]Member, h held) []dc.NodeID {
 	var keep []dc.NodeID
 	for _, n := range h.Nodes {
-		if m, known := members[n]; (!known || !m.gone()) && !slices.Contains(h.bad, n) {
+		if m, known := members[nodeOf(n)]; (!known || !m.gone()) && !slices.Contains(h.bad, n) {
 			keep = append(keep, n)
 		}
 	}
@@ -292,14 +324,17 @@ func (c *Manager) count(n *counts, h held) {
 		n.copies[copyCount{len(h.up), h.Layout.Replicas()}]++
 		return
 	}
-	n.copies[copyCount{len(keep), h.Layout.Replicas()}]++
-	if len(h.up) == 0 {
+	if !readable(h.up) {
 		n.lost++
 		if len(n.lostBlocks) < maxLostNamed {
 			n.lostBlocks = append(n.lostBlocks, h.Block)
 		}
 	}
-	if len(keep) < h.Layout.Replicas() && len(h.bad) == 0 {
+	if c.countCoded(n, h, keep) {
+		return
+	}
+	n.copies[copyCount{file.Spare(keep) + 1, h.Layout.Replicas()}]++
+	if len(keep) < h.Layout.Replicas() && len(h.bad) == 0 && !file.Coded(h.Nodes) {
 		if _, ok := c.target(h, keep, h.Nodes); !ok {
 			n.short++
 		}
@@ -323,11 +358,15 @@ func (c *Manager) dueAfterLocked(d time.Duration) {
 // dropped in the place of which there is not another already, but what is bad, or on nodes that are gone.
 func (c *Manager) plan(h held) (task, bool) {
 	keep := keep(c.members, h)
-	t := task{block: h.Block, bytes: h.Bytes, layout: h.Layout, copies: len(keep), from: h.up, was: h.Nodes}
-	if len(h.up) == 0 {
+	t := newTask(h, classFew, len(keep))
+	if !readable(h.up) {
 		return t, false
 	}
-	t.class = classFew
+	if coded := file.Coded(h.Nodes); coded || h.wantedCode() != 0 {
+		if t, ok := c.planCoded(t, h, keep); ok || coded {
+			return t, ok
+		}
+	}
 	if len(keep) == 1 {
 		t.class = classLast
 	}

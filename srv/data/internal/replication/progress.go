@@ -7,7 +7,7 @@ import "time"
 func (c *Manager) noteIdleLocked() {
 	s := &c.status
 	failing := s.failedAt.After(s.advancedAt) && time.Since(s.failedAt) < 2*retryMost
-	if len(c.entries)+len(c.retries)+len(c.noted) == 0 && !c.checking && !failing {
+	if len(c.entries)+len(c.retries)+len(c.noted) == 0 && !c.checking && !failing || time.Now().Before(c.pausedUntil) {
 		s.advancedAt = time.Now()
 	}
 }

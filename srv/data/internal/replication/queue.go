@@ -54,13 +54,14 @@ type batch struct {
 func (c *Manager) enqueue(h held) {
 	old := c.entries[h.Block]
 	if old != nil && old.running {
-		leaving := slices.ContainsFunc(h.Nodes, func(n dc.NodeID) bool { return c.members[n].leaving() })
-		old.again = old.again || leaving || len(h.bad) > 0 || h.Layout != old.Layout
+		leaving := anyOn(c.members, h.Nodes, Member.leaving)
+		old.again = old.again || leaving || len(h.bad) > 0 || h.Layout != old.Layout || h.Coding != old.Coding
 		return
 	}
 	if old != nil && slices.ContainsFunc(old.bad, func(n dc.NodeID) bool { return slices.Contains(h.up, n) }) {
 		c.retryLaterLocked(h.Block) // h may be older than the finding that the copy is bad
 	}
+	h.repairOnly = h.repairOnly || old != nil && old.repairOnly
 	t, ok := c.planNow(h)
 	if !ok && old != nil && old.class == classBalance { // that the block needs nothing does not cancel its move
 		if t, ok = c.shift(h, old.shiftFrom, old.shiftTo); ok {
@@ -78,10 +79,12 @@ func (c *Manager) enqueue(h held) {
 	switch {
 	case !ok:
 		c.postponeLocked(h)
+	case t.class == classCode && c.queue[classCode].blocks >= maxQueued:
+		c.walkRowsLocked(h.Block)
 	case c.queue[t.class].blocks >= maxQueued && !h.awaited:
 		c.dueAfterLocked(0) // the next scan finds it again
 		for _, n := range h.bad {
-			c.walkForLossLocked(n)
+			c.walkForLossLocked(nodeOf(n))
 		}
 	default:
 		c.pushLocked(&entry{held: h, class: t.class}, t)
@@ -93,7 +96,7 @@ func (c *Manager) planNow(h held) (task, bool) {
 	if file.Restoring(h.Nodes) { // further copies could take the space of blocks that have none yet
 		return task{}, false
 	}
-	down := func(n dc.NodeID) bool { return !c.members[n].Up || c.members[n].Removed }
+	down := func(e dc.NodeID) bool { return !c.members[nodeOf(e)].Up || c.members[nodeOf(e)].Removed }
 	if slices.ContainsFunc(h.up, down) {
 		h.up = slices.DeleteFunc(slices.Clone(h.up), down)
 	}
@@ -110,11 +113,10 @@ func (c *Manager) postponeLocked(h held) {
 		return
 	}
 	keep := keep(c.members, h)
-	needy := len(keep) < h.Layout.Replicas() ||
-		slices.ContainsFunc(keep, func(n dc.NodeID) bool { return c.members[n].Drain })
-	sourceless := !slices.ContainsFunc(h.up, func(n dc.NodeID) bool { return c.members[n].Up })
+	needy := stripeOf(h, keep).lacking(h, keep) > 0 || anyOn(c.members, keep, Member.leaving) || h.needsConversion()
+	sourceless := needy && !readable(selected(h.up, func(x file.Holder) bool { return c.members[x.Node].Up }))
 	obstacle := sourceless || len(h.bad) > 0 || time.Now().Before(c.avoidUntil)
-	if len(h.excluded) > 0 || needy && len(keep) > 0 && obstacle {
+	if len(h.excluded) > 0 || h.repairOnly || needy && readable(keep) && obstacle {
 		c.retryLaterLocked(h.Block)
 	}
 }
@@ -200,7 +202,8 @@ func (c *Manager) dispatchLocked(now time.Time) (batches []*batch, waiting bool)
 	for class := range c.queue {
 		q := &c.queue[class]
 		var awaited []dc.NodeID
-		for n := len(q.turns); n > 0 && c.batches < maxBatches; n-- {
+		paused := class == classCode && now.Before(c.pausedUntil)
+		for n := len(q.turns); n > 0 && !paused && c.batches < maxBatches; n-- {
 			l := q.turns[0]
 			q.turns = q.turns[1:]
 			started, target := c.takeLocked(l, now, reserved)
@@ -241,6 +244,9 @@ func (c *Manager) takeLocked(l *lane, now time.Time, reserved map[dc.NodeID]bool
 			at := slices.Index(targets, t.target)
 			if t.target != 0 && total > 0 && total+t.bytes > most {
 				return batches, 0
+			}
+			if busy := c.chooseSourcesLocked(&t, l.source, now, reserved); busy != 0 {
+				return batches, busy
 			}
 			if at < 0 {
 				if t.target != 0 && (reserved[t.target] || !c.mayReceive(t.target, now)) {
@@ -293,7 +299,9 @@ func (c *Manager) startLocked(b *batch, e *entry, t task, now time.Time) {
 	c.dequeueLocked(e)
 	e.running, c.entries[e.Block] = true, e
 	c.queue[e.class].running++
-	if b.target != 0 {
+	if t.made != nil {
+		c.chargeLocked(t, now)
+	} else if b.target != 0 {
 		t.from = append([]dc.NodeID{b.source}, drop(t.from, b.source)...) // the others only if it fails
 		b.bytes += t.bytes
 		c.nodes[b.target].coming += int64(t.bytes)

@@ -13,7 +13,7 @@ import (
 // Each node has one rate for all data groups. Their leaders tell meta whether they are copying, as a weight, and each
 // takes the part of every node's rate that its weight is of the sum.
 const (
-	moveWeight   = 1 // drains and balancing
+	moveWeight   = 1 // drains, coding and balancing
 	repairWeight = 8
 	// weightKnownAfter is how long it takes until the sum has this group's weight, and the others have heard the sum.
 	weightKnownAfter = 6 * time.Second
@@ -72,7 +72,7 @@ func (w *claim) part(whole int64, groups uint32) int64 {
 func (c *Manager) updateClaimLocked() {
 	needed := 0
 	for class, q := range c.queue {
-		if q.blocks+q.running > 0 && class <= classFew {
+		if q.blocks+q.running > 0 && class < classDrain {
 			needed = repairWeight
 		} else if q.blocks+q.running > 0 {
 			needed = max(needed, moveWeight)

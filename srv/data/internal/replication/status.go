@@ -46,7 +46,8 @@ func (c *Manager) tell() *dcpb.DataCareReply {
 		out.Queued, out.QueuedBytes = out.Queued+uint64(q.blocks), out.QueuedBytes+uint64(q.bytes)
 		out.Moving += uint64(q.running)
 	}
-	out.LeftBytes = max(c.leftLocked(), out.QueuedBytes)
+	out.Codes = c.codesLocked()
+	out.LeftBytes = max(c.leftLocked()+leftToCode(out.Codes), out.QueuedBytes)
 	if stalled := time.Since(s.advancedAt); stalled > retryMost {
 		out.StalledMs = stalled.Milliseconds()
 	}

@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -21,7 +22,7 @@ func (c *Manager) takeNoted(ctx context.Context) bool {
 		c.mu.Unlock()
 		return false
 	}
-	noted := map[file.BlockID]map[dc.NodeID]bool{}
+	noted := map[file.BlockID]map[file.BadCopy]bool{}
 	var ids []file.BlockID
 	for id, nodes := range c.noted {
 		if len(ids) == scanPage {
@@ -44,17 +45,19 @@ func (c *Manager) takeNoted(ctx context.Context) bool {
 		return false
 	}
 	for _, h := range page {
-		for n := range noted[h.Block] {
-			if !slices.Contains(h.up, n) {
+		for _, n := range h.up {
+			r := recordOf(h.Block, n)
+			if !noted[h.Block][r] {
 				continue
 			}
-			each, err := c.cfg.Stores.VerifyBlocks(ctx, n, []file.BlockID{h.Block})
+			each, err := c.cfg.Stores.VerifyBlocks(ctx, r.Node, []file.BlockID{r.Block})
 			switch {
 			case err != nil: // it could not say: as bad as it was reported to be, until it is fetched anew or found good then
 				c.foundBad(h.Block, n)
 				c.dueAfter(retryFirst)
 			case each[0] != nil:
-				c.log.Warn("a copy of a block is bad", "block", h.Block.String(), "holder", n.String(), "err", each[0])
+				c.log.Warn("a copy of a block is bad", "block", r.Block.String(), "holder", r.Node.String(),
+					"err", each[0])
 				c.foundBad(h.Block, n)
 				h.up, h.bad = drop(h.up, n), append(h.bad, n)
 			}
@@ -73,7 +76,7 @@ func (c *Manager) foundBad(id file.BlockID, n dc.NodeID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.bad) < maxNoted {
-		c.bad[file.BadCopy{Block: id, Node: n}] = true
+		c.bad[recordOf(id, n)] = true
 	}
 }
 
@@ -85,6 +88,7 @@ const (
 	taskDone                     // the copy is made and the row changed
 	taskOutdated                 // the block is not as it was found, and is looked at again
 	taskMisplaced                // its target cannot take it, but another node may
+	taskPaused                   // it is a conversion, and a backup is running
 )
 
 // maxExcluded is how many targets are tried for a block without a pause.
@@ -97,9 +101,13 @@ func (c *Manager) do(ctx context.Context, b *batch) {
 	var failed int
 	live, err := c.confirm(ctx, b, outcomes)
 	if err == nil && b.target != 0 && len(live) > 0 {
-		all := len(live)
-		live, err = c.fetch(ctx, b, live, outcomes)
-		failed = all - len(live)
+		fetched, unfetched := c.fetch(ctx, b, live, outcomes)
+		safe, unsafe := c.secure(ctx, b, fetched, outcomes)
+		if err = cmp.Or(unfetched, unsafe); err != nil {
+			failed = len(live) - len(safe)
+			c.abandon(ctx, b, outcomes)
+		}
+		live = safe
 	}
 	relocate := &command.DataRelocate{UntilMs: until}
 	var moved []int
@@ -111,7 +119,7 @@ func (c *Manager) do(ctx context.Context, b *batch) {
 		}
 		relocate.Moves = append(relocate.Moves, &command.DataMove{
 			Block: t.block.Bytes(), Was: dc.ConvertIDs[uint64](t.was), Now: dc.ConvertIDs[uint64](t.now),
-			Gone: dc.ConvertIDs[uint64](t.gone),
+			Gone: dc.ConvertIDs[uint64](t.gone), NoGain: uint32(t.noGain),
 		})
 		moved = append(moved, i)
 	}
@@ -146,10 +154,13 @@ func (c *Manager) confirm(ctx context.Context, b *batch, outcomes []outcome) (li
 	}
 	err = c.r.Local(func(rd storage.Reader) error {
 		for i, t := range b.tasks {
+			awaitsDeletion := func(e dc.NodeID) bool { return data.AwaitsDeletion(rd, t.block.Bytes(), e) }
 			switch h, _ := data.Held(rd, t.block); {
-			case !slices.Equal(h.Nodes, t.was) || h.Layout != t.layout:
+			case !slices.Equal(h.Nodes, t.was) || h.Layout != t.layout || h.Coding != t.coding:
 				outcomes[i] = taskOutdated
-			case data.AwaitsDeletion(rd, t.block.Bytes(), b.target):
+			case t.converts && slices.ContainsFunc(t.made, awaitsDeletion):
+				outcomes[i] = taskFailed
+			case slices.ContainsFunc(t.stored(), awaitsDeletion):
 				outcomes[i] = taskMisplaced
 			default:
 				live = append(live, i)
@@ -161,6 +172,14 @@ func (c *Manager) confirm(ctx context.Context, b *batch, outcomes []outcome) (li
 		return nil, err
 	}
 	return live, nil
+}
+
+// stored gives the entries whose records a task stores.
+func (t task) stored() []dc.NodeID {
+	if t.made != nil {
+		return t.made
+	}
+	return []dc.NodeID{t.target}
 }
 
 // confirmDrops plans again, from what the holders say now: no copy is given up because of an old answer.
@@ -188,10 +207,7 @@ func (c *Manager) confirmDrops(ctx context.Context, b *batch, outcomes []outcome
 func (c *Manager) fetch(ctx context.Context, b *batch, which []int, outcomes []outcome) (fetched []int, err error) {
 	blocks := make([]file.Fetch, len(which))
 	for at, i := range which {
-		t := b.tasks[i]
-		blocks[at] = file.Fetch{
-			Block: t.block, Bytes: t.bytes, From: drop(t.from, b.target), Uncompressed: t.layout.Uncompressed(),
-		}
+		blocks[at] = b.tasks[i].order()
 	}
 	each, err := c.cfg.Stores.FetchBlocks(ctx, b.target, blocks)
 	if err != nil {
@@ -200,19 +216,29 @@ func (c *Manager) fetch(ctx context.Context, b *batch, which []int, outcomes []o
 		}
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.avoidUntil = time.Now().Add(retryFirst)
-		c.nodes[b.target].avoidUntil = c.avoidUntil
+		c.avoidLocked(b.target)
 		return nil, err
 	}
 	var errs []error
 	for at, i := range which {
-		if each[at] == nil {
+		switch t := &b.tasks[i]; {
+		case each[at] == nil:
 			fetched = append(fetched, i)
-			continue
+		case t.converts && dc.KindOf(each[at]) == dc.TooLarge: // the row only records that
+			t.noGain, t.now, fetched = file.HolderOf(t.made[0]).Code, t.was, append(fetched, i)
+		case t.converts && dc.KindOf(each[at]) == dc.Busy:
+			outcomes[i] = taskPaused
+		default:
+			errs, outcomes[i] = append(errs, each[at]), taskMisplaced
 		}
-		errs, outcomes[i] = append(errs, each[at]), taskMisplaced
 	}
 	return fetched, errors.Join(errs[:min(len(errs), 3)]...)
+}
+
+// avoidLocked gives no work for a moment to a node that has failed.
+func (c *Manager) avoidLocked(n dc.NodeID) {
+	c.avoidUntil = time.Now().Add(retryFirst)
+	c.nodes[n].avoidUntil = c.avoidUntil
 }
 
 // finishLocked frees the nodes of a batch and sees to what each of its blocks needs next.
@@ -228,18 +254,30 @@ func (c *Manager) finishLocked(b *batch, outcomes []outcome, failed int) {
 		e := c.entries[t.block]
 		delete(c.entries, t.block)
 		c.queue[e.class].running--
+		c.expectLocked(t, -1)
 		switch o := outcomes[i]; {
 		case o == taskDone:
 			done = append(done, t)
 			c.held(t)
-			if e.again || t.class < classBalance && (t.copies < t.layout.Replicas()-1 || t.class == classSurplus) {
+			coded := t.made != nil || t.coding.Asked != 0
+			more := coded || t.copies < t.layout.Replicas()-1 || t.class == classSurplus
+			if e.again || t.class < classCode && more {
 				c.noteLocked(t.block, 0) // there may be more to do for it
 			}
 		case o == taskOutdated || e.again && t.class == classBalance:
 			c.noteLocked(t.block, 0)
 		case t.class == classBalance: // another block will do
+		case t.converts && t.class < classCode:
+			e.repairOnly = true
+			c.enqueue(e.held)
+		case o == taskPaused:
+			c.pausedUntil = time.Now().Add(backupPause)
+			c.enqueue(e.held)
+			if e.again {
+				c.noteLocked(t.block, 0)
+			}
 		case o == taskMisplaced && len(e.excluded) < maxExcluded:
-			e.excluded = append(e.excluded, b.target)
+			e.excluded = append(e.excluded, cmp.Or(t.failedOn, b.target))
 			c.enqueue(e.held)
 			if e.again {
 				c.retryLaterLocked(t.block)
@@ -262,18 +300,21 @@ func (c *Manager) held(t task) {
 	if t.now == nil {
 		return
 	}
-	if s := c.nodes[t.target]; s != nil && t.class != classSurplus { // until the node reports it
-		s.Used, s.Free = s.Used+int64(t.bytes), s.Free-int64(t.bytes)
-		c.targets.stale = c.targets.stale || !c.usableLocked(t.target)
+	for _, e := range t.stored() {
+		if s := c.nodes[nodeOf(e)]; s != nil && t.class != classSurplus && t.noGain == 0 { // until the node reports it
+			bytes := int64(recordBytes(e, t.blockBytes))
+			s.Used, s.Free = s.Used+bytes, s.Free-bytes
+			c.targets.stale = c.targets.stale || !c.usableLocked(nodeOf(e))
+		}
 	}
 	if c.holds == nil {
 		return
 	}
 	for _, n := range t.was {
-		c.holds[n] -= int64(t.bytes)
+		c.holds[nodeOf(n)] -= int64(recordBytes(n, t.blockBytes))
 	}
 	for _, n := range t.now {
-		c.holds[n] += int64(t.bytes)
+		c.holds[nodeOf(n)] += int64(recordBytes(n, t.blockBytes))
 	}
 }
 
@@ -297,8 +338,8 @@ func (c *Manager) tally(done []task, failed int) {
 	}
 	for _, t := range done {
 		for _, n := range t.was {
-			if n == t.target || t.now != nil && !slices.Contains(t.now, n) { // put right, or left out
-				delete(c.bad, file.BadCopy{Block: t.block, Node: n})
+			if slices.Contains(t.stored(), n) || t.now != nil && !slices.Contains(t.now, n) { // put right, or left out
+				delete(c.bad, recordOf(t.block, n))
 			}
 		}
 		if t.class == classSurplus {
@@ -309,7 +350,10 @@ func (c *Manager) tally(done []task, failed int) {
 		s.doneBytes += uint64(t.bytes)
 		s.rolled()
 		s.recent[1] += uint64(t.bytes)
-		if was := (copyCount{t.copies, t.layout.Replicas()}); t.class <= classFew && s.copies[was] > 0 {
+		if t.made != nil {
+			s.tallyCoded(t)
+			c.recountSoonLocked()
+		} else if was := (copyCount{t.copies, t.layout.Replicas()}); t.class <= classFew && s.copies[was] > 0 {
 			s.copies[was]--
 			s.copies[copyCount{was.has + 1, was.wanted}]++
 		}
