@@ -73,7 +73,9 @@ func parseCode(args []string) (file.Settings, error) {
 	code, err := file.ParseCode(args[0])
 	after := file.DefaultCodeAge
 	if err == nil && len(args) == 3 {
-		after, err = synth.Duration(args[2], file.MaxSettingAge)
+		if after, err = units.ParseDuration(args[2]); err != nil || after != 0 {
+			after, err = synth.Age(args[2], file.MaxSettingAge)
+		}
 	}
 	return file.Settings{Coding: file.NewCoding(code, after)}, err
 }
