@@ -7,6 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"missingos/srv/internal/erasure"
+
 	"missingos/srv/data"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -17,7 +19,7 @@ import (
 	machine "missingos/storage/machine/data"
 )
 
-// HollowBlockBytes is the size of every block of a [Hollow].
+// HollowBlockBytes is the size of every block of a [Hollow], or after [Hollow.Code] of every piece.
 const HollowBlockBytes = dc.MiB
 
 // HollowConfig describes a [Hollow].
@@ -42,6 +44,7 @@ type Hollow struct {
 	cfg     HollowConfig
 	service *data.Service
 	files   int
+	code    file.Code
 	caring  atomic.Bool
 
 	mu      sync.Mutex
@@ -101,9 +104,21 @@ func (h *Hollow) watch() func(context.Context) ([]data.Member, error) {
 	}
 }
 
+// Code asks for a code with up to four data pieces, at once. It must come before [Hollow.Commit] and [Hollow.Elect].
+func (h *Hollow) Code(code file.Code) error {
+	h.code = code
+	settings := machine.StoredSettings(file.Settings{Coding: file.NewCoding(code, 0)})
+	op := &command.DataConfigure{Ino: uint64(file.Root), Settings: settings}
+	_, err := h.propose(&command.DataCommand{Op: &command.DataCommand_Configure{Configure: op}})
+	return err
+}
+
+func (h *Hollow) blockBytes() int { return max(h.code.Data(), 1) * HollowBlockBytes }
+
 // Commit makes files of n blocks in all. place gives the id and the nodes of each.
 func (h *Hollow) Commit(n int, place func(i int) (file.BlockID, []dc.NodeID)) error {
 	const perFile = 1000
+	size := int64(h.blockBytes())
 	for first := 0; first < n; first += perFile {
 		h.files++
 		f, err := h.propose(&command.DataCommand{Op: &command.DataCommand_Make{Make: &command.DataMake{
@@ -115,8 +130,8 @@ func (h *Hollow) Commit(n int, place func(i int) (file.BlockID, []dc.NodeID)) er
 		c := &command.DataCommit{Ino: f.Inode.Ino}
 		for i := range min(perFile, n-first) {
 			id, nodes := place(first + i)
-			l := &command.DataLocation{Block: id.Bytes(), Size: HollowBlockBytes, Nodes: dc.ConvertIDs[uint64](nodes)}
-			piece := &command.DataPiece{Off: int64(i) * HollowBlockBytes, Len: HollowBlockBytes, Block: l.Block}
+			l := &command.DataLocation{Block: id.Bytes(), Size: uint32(size), Nodes: dc.ConvertIDs[uint64](nodes)}
+			piece := &command.DataPiece{Off: int64(i) * size, Len: size, Block: l.Block}
 			c.Blocks, c.Pieces = append(c.Blocks, l), append(c.Pieces, piece)
 		}
 		if _, err := h.propose(&command.DataCommand{Op: &command.DataCommand_Commit{Commit: c}}); err != nil {
@@ -180,7 +195,8 @@ func (s hollowStores) HaveBlocks(ctx context.Context, n dc.NodeID, ids []file.Bl
 	sizes := make([]uint32, len(ids))
 	for i, id := range ids {
 		if lost := s.h.cfg.Lost; lost == nil || !lost(n, id) {
-			sizes[i] = HollowBlockBytes
+			code, _ := id.Piece()
+			sizes[i] = uint32(erasure.RecordBytes(file.Holder{Code: code}, s.h.blockBytes()))
 		}
 	}
 	return sizes, nil

@@ -164,6 +164,7 @@ func (r *rack) p99() time.Duration {
 }
 
 // fetch does what a node does: it reads the blocks one after the other, and then syncs each disk that took some.
+// The pieces that another is decoded from are read at the same time. Of a conversion only the writes take time.
 func (r *rack) fetch(ctx context.Context, to dc.NodeID, blocks []file.Fetch) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -174,8 +175,14 @@ func (r *rack) fetch(ctx context.Context, to dc.NodeID, blocks []file.Fetch) err
 	}
 	target, dirty := r.machines[to], map[int]time.Duration{}
 	for _, b := range blocks {
-		await(r.machines[b.From[0]].disks[r.random.IntN(r.disks)].serve(time.Now(), seek+onDisk))
-		await(target.link.serve(time.Now(), onLink))
+		var read time.Time
+		for _, n := range nodesOf(sourcesOf(b)) {
+			if end := r.machines[n].disks[r.random.IntN(r.disks)].serve(time.Now(), seek+onDisk); end.After(read) {
+				read = end
+			}
+		}
+		await(read)
+		await(target.link.serve(time.Now(), onLink*time.Duration(len(sourcesOf(b)))))
 		dirty[r.random.IntN(r.disks)] += onDisk
 	}
 	var ends []time.Time
@@ -190,18 +197,37 @@ func (r *rack) fetch(ctx context.Context, to dc.NodeID, blocks []file.Fetch) err
 	return ctx.Err()
 }
 
+func sourcesOf(b file.Fetch) []dc.NodeID {
+	if len(b.From) == 0 || len(b.Deliver) > 0 {
+		return nil
+	}
+	if first := file.HolderOf(b.From[0]); first.Record(b.Block.Whole()) != b.Block {
+		return b.From[:first.Code.Data()]
+	}
+	return b.From[:1]
+}
+
+func nodesOf(entries []dc.NodeID) (nodes []dc.NodeID) {
+	for _, e := range entries {
+		nodes = append(nodes, file.HolderOf(e).Node)
+	}
+	return nodes
+}
+
 func (r *rack) isLost(n dc.NodeID, id file.BlockID) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.lost[file.BadCopy{Block: id, Node: n}]
 }
 
-// lose takes some blocks from a node, and returns when all have three copies again.
+// lose takes some blocks from a node, and returns when all survive two losses again.
 func (r *rack) lose(n dc.NodeID, which func(i int) bool) {
 	var ids []file.BlockID
 	for i := range r.blocks {
-		if id := blockID(i); which(i) && slices.Contains(r.Holders(id), n) {
-			ids = append(ids, id)
+		for _, e := range r.Holders(blockID(i)) {
+			if h := file.HolderOf(e); which(i) && h.Node == n {
+				ids = append(ids, h.Record(blockID(i)))
+			}
 		}
 	}
 	r.mu.Lock()
@@ -214,8 +240,8 @@ func (r *rack) lose(n dc.NodeID, which func(i int) bool) {
 	}
 	for _, id := range ids {
 		r.await("the repair", func() bool {
-			on := r.Holders(id)
-			return len(on) == file.Replicas && !(slices.Contains(on, n) && r.isLost(n, id))
+			on := r.Holders(id.Whole())
+			return file.Spare(on) == 2 && !(file.Names(on, n, id) && r.isLost(n, id))
 		})
 	}
 }
@@ -235,15 +261,19 @@ func (r *rack) rate() float64 {
 	return float64(len(r.copies)) * blockBytes / r.copies[len(r.copies)-1].Sub(r.copies[0]).Seconds()
 }
 
-// census counts the blocks of each node, and the sets of three nodes that have all copies of some block.
+// census counts the blocks of each node, and the sets of three nodes whose loss would lose some block.
 func (r *rack) census() (held map[dc.NodeID]int, copysets int) {
 	held, sets := map[dc.NodeID]int{}, map[[3]dc.NodeID]bool{}
 	for i := range r.blocks {
-		on := r.Holders(blockID(i))
+		on := nodesOf(r.Holders(blockID(i)))
 		slices.Sort(on)
-		sets[[3]dc.NodeID(on)] = true
-		for _, n := range on {
+		for a, n := range on {
 			held[n]++
+			for b := range a {
+				for c := range b {
+					sets[[3]dc.NodeID{n, on[b], on[c]}] = true
+				}
+			}
 		}
 	}
 	return held, len(sets)
