@@ -12,6 +12,7 @@ func FuzzSettings(f *testing.F) {
 	for _, args := range []string{
 		"", "on", "off", "0", "2", "-1", "10", "inherit", "7d", "1h30m", "1500ms", "unlimited", "bytes 10G",
 		"bytes 1025", "files 5", "files off", "1h keep 24", "1h keep", "99999999999999999999",
+		"4+2", "4+1", "8+3 after 0s", "2+2 after 1500us", "4+2 after", "4+2 after -1s",
 	} {
 		f.Add(args)
 	}

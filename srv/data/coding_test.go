@@ -320,3 +320,41 @@ func TestAWorkerCannotShiftItsReadWithAFalseLength(t *testing.T) {
 		}
 	})
 }
+
+func TestTwoGroupsThatShareABlockConvertItIndependently(t *testing.T) {
+	unspread(t, func(x tree) {
+		x.run("mkdir d", "create d/a", "create b")
+		l := write(x.t, x.c, 4, x.ino("d/a"), 0, codedContent)
+		_, _, err := x.d.Clone(x.ctx(), file.Clone{From: x.ino("d/a"), To: x.ino("b"), Len: int64(l.Bytes)})
+		x.must(err)
+		wantEntries := func(want int) {
+			wait(x.t, fmt.Sprint(want, " entries"), func() bool { return len(holders(x.t, x.c, l.Block)) == want })
+			time.Sleep(2 * time.Second)
+			x.collect()
+			readsAs(x.t, x.c, x.ino("d/a"), codedContent)
+			readsAs(x.t, x.c, x.ino("b"), codedContent)
+		}
+		x.must(x.d.Configure(x.ctx(), file.Root, file.Settings{Coding: file.NewCoding(codeOf("2+2"), 0)}))
+		wantEntries(4)
+		slot := x.splitOff(0, 2, 1)
+		wantEntries(4 + 4)
+		x.must(x.d.Configure(x.ctx(), x.ino("d"), file.Settings{Coding: file.CodingOff}))
+		wantEntries(4 + 3)
+		x.must(x.d.Move(x.ctx(), slot, 0))
+		wantEntries(3)
+	}, datatest.Care(-1))
+}
+
+func TestACodeIsRefusedUntilTheUpgradeIsFinalized(t *testing.T) {
+	var formats dc.Formats
+	withCodingRig(t, 4, func(r *codingRig) {
+		s := file.Settings{Coding: file.NewCoding(codeOf("2+2"), 0)}
+		q := &dcpb.DataConfigureRequest{
+			Header: datatest.Header(datatest.Group, 1), Ino: uint64(file.Root), Settings: dcpb.NewDataSettings(s),
+		}
+		_, direct := r.Service.Configure(r.t.Context(), q)
+		if err := r.configure(s); !errors.Is(err, dc.Unsupported) || !errors.Is(direct, dc.Unsupported) {
+			r.t.Errorf("the client says %v, and the leader %v", err, direct)
+		}
+	}, datatest.Formats(formats.With(dc.Format014, func() error { return dc.Unsupported })))
+}

@@ -147,6 +147,7 @@ func (c *Manager) abandon(ctx context.Context, b *batch, outcomes []outcome) {
 // walkRowsLocked has the rows from one on searched for blocks to convert, whenever the queue has room for them. Scans
 // would find only a queue's worth in each pass.
 func (c *Manager) walkRowsLocked(from file.BlockID) {
+	from.Seq = max(from.Seq, 1) - 1
 	if !slices.ContainsFunc(c.walks, func(w *walk) bool { return w.class == classCode }) {
 		c.walks = append(c.walks, &walk{class: classCode, after: from})
 	}

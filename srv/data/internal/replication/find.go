@@ -133,11 +133,13 @@ func (c *Manager) advance(ctx context.Context, w *walk) bool {
 	if len(ids) > 0 {
 		w.after = ids[len(ids)-1]
 	}
+	for _, h := range page {
+		c.mu.Lock()
+		c.enqueue(h)
+		c.mu.Unlock()
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, h := range page {
-		c.enqueue(h)
-	}
 	if last {
 		c.walks = slices.DeleteFunc(c.walks, func(o *walk) bool { return o == w })
 	}

@@ -92,8 +92,8 @@ func (c *Manager) round(ctx context.Context) error {
 			c.say("cannot count the blocks: " + err.Error())
 			return err
 		}
-		c.mu.Lock()
 		for _, h := range page {
+			c.mu.Lock() // for one block at a time: placing pieces takes a while, and the apply path may be waiting
 			from = h.Block
 			c.count(&n, h)
 			doubt, unasked = doubt || inDoubt(members, h), cmp.Or(unasked, h.unasked)
@@ -101,8 +101,8 @@ func (c *Manager) round(ctx context.Context) error {
 				holds[nodeOf(e)] += int64(recordBytes(e, h.Bytes))
 			}
 			c.enqueue(h)
+			c.mu.Unlock()
 		}
-		c.mu.Unlock()
 		if len(page) < scanPage {
 			break
 		}

@@ -61,7 +61,7 @@ func TestABadCopyThatCannotBeFetchedIsTriedAgain(t *testing.T) {
 
 func TestNodesThatRepairHasFilledAreNoTargets(t *testing.T) {
 	c := idleCare(t, 4, 2*dc.MaxBlockBytes+1)
-	c.held(task{bytes: dc.MiB, target: 4, now: []dc.NodeID{4}})
+	c.held(task{blockBytes: dc.MiB, target: 4, now: []dc.NodeID{4}})
 	if err := c.look(t.Context(), func(context.Context) ([]Member, error) { return nil, nil }); err != nil {
 		t.Fatal(err)
 	}
