@@ -13,7 +13,7 @@ import (
 type Block struct {
 	ID    file.BlockID
 	Size  int
-	Nodes []dc.NodeID // that had it at the cut
+	Nodes []dc.NodeID // that had it at the cut, as entries: see [file.Holder]
 	// Optional says that a backup is better without it than none. Blocks sets it if its owner has chosen fewer copies
 	// than the default, and a caller may set it for others.
 	Optional bool

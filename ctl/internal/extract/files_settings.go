@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/units"
 	"missingos/storage/machine/data"
 )
 
@@ -18,6 +19,11 @@ func (w *writer) layoutSettings(in *inode) (lines []string) {
 	s := data.SettingsOf(in.DataInode)
 	if on := s.Compress.Optional(); on != nil {
 		lines = append(lines, "compress "+onOrOff(*on))
+	}
+	if code := s.Coding.Code(); code != 0 {
+		lines = append(lines, fmt.Sprintf("code %s after %s", code, units.FormatDuration(s.Coding.After())))
+	} else if s.Coding > 0 {
+		lines = append(lines, "code off")
 	}
 	// A user's lower number holds only for that user's files, but root's would hold for all.
 	switch uid := in.Settings.GetReplicasUid(); {

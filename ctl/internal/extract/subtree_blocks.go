@@ -74,7 +74,7 @@ func (s *Subtree) addExtents(rd storage.Reader, ino file.Ino) error {
 }
 
 // chooseID merges the ranges. An id stands for the same bytes in all backups, so a block that is used in part gets one
-// that depends on which part.
+// that depends on which part. Such an id may look like that of a piece, but it never reaches a block store.
 func (b *usedBlock) chooseID() {
 	slices.SortFunc(b.ranges, func(x, y byteRange) int { return cmp.Compare(x.from, y.from) })
 	merged := b.ranges[:1]

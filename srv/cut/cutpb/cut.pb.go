@@ -899,7 +899,8 @@ func (x *FilesReply) GetMore() uint64 {
 
 type HasReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Has           bool                   `protobuf:"varint,1,opt,name=has,proto3" json:"has,omitempty"`
+	Has           bool                   `protobuf:"varint,1,opt,name=has,proto3" json:"has,omitempty"`              // a whole copy
+	Pieces        []uint64               `protobuf:"varint,2,rep,packed,name=pieces,proto3" json:"pieces,omitempty"` // as entries (file.Holder) that name no node
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -939,6 +940,13 @@ func (x *HasReply) GetHas() bool {
 		return x.Has
 	}
 	return false
+}
+
+func (x *HasReply) GetPieces() []uint64 {
+	if x != nil {
+		return x.Pieces
+	}
+	return nil
 }
 
 // Record describes a backup that has succeeded.
@@ -2700,9 +2708,10 @@ const file_cut_proto_rawDesc = "" +
 	"\n" +
 	"FilesReply\x12%\n" +
 	"\x05files\x18\x01 \x03(\v2\x0f.dc.cut.v1.FileR\x05files\x12\x12\n" +
-	"\x04more\x18\x02 \x01(\x04R\x04more\"\x1c\n" +
+	"\x04more\x18\x02 \x01(\x04R\x04more\"4\n" +
 	"\bHasReply\x12\x10\n" +
-	"\x03has\x18\x01 \x01(\bR\x03has\"\xb3\x01\n" +
+	"\x03has\x18\x01 \x01(\bR\x03has\x12\x16\n" +
+	"\x06pieces\x18\x02 \x03(\x04R\x06pieces\"\xb3\x01\n" +
 	"\x06Record\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\x12 \n" +
 	"\vdestination\x18\x02 \x01(\tR\vdestination\x12\x12\n" +

@@ -56,8 +56,9 @@ type heldGroup struct {
 	replica replica.Cuttable
 }
 
-// retains is false for blocks that were written after the cut.
-func (l *lease) retains(id file.BlockID) bool {
+// retains is false for blocks that were written after the cut, and for their pieces.
+func (l *lease) retains(record file.BlockID) bool {
+	id := record.Whole()
 	next, known := l.next[writer{id.Node, id.Boot}]
 	return !l.dropped && (!known || id.Seq < next)
 }

@@ -113,6 +113,9 @@ func TestALeaseRetainsOnlyBlocksThatAreNotKnownToBeNewer(t *testing.T) {
 			if got := m.Retain(id); got != want {
 				t.Errorf("Retain(%v) = %v", id, got)
 			}
+			if got := m.Retain(file.Holder{Code: 1, Index: 3}.Record(id)); got != want {
+				t.Errorf("Retain(a piece of %v) = %v", id, got)
+			}
 		}
 	})
 }

@@ -124,7 +124,8 @@ func (m *Member) feed(ctx context.Context, in io.Writer, req *cutpb.WritePacksRe
 // ids, so that node would get a third of all writers' reads. ReadBlock still finds its copy if the others fail.
 func spareOrigin(b *cutpb.Block, self uint64) *cutpb.Block {
 	id, err := file.ParseBlockID(b.Id)
-	if err != nil || len(b.Nodes) < 3 || slices.Contains(b.Nodes, self) {
+	if err != nil || len(b.Nodes) < 3 || slices.Contains(b.Nodes, self) ||
+		file.Coded(dc.ConvertIDs[dc.NodeID](b.Nodes)) {
 		return b
 	}
 	b = proto.CloneOf(b)

@@ -10,6 +10,7 @@ import (
 	"missingos/srv/cut/cutpb"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/internal/blockforms"
 	"missingos/storage"
 	"missingos/storage/machine/data"
 	"missingos/storage/machine/meta"
@@ -104,7 +105,7 @@ func (m *Member) Blocks(_ context.Context, req *cutpb.PageRequest) (*cutpb.Block
 	return reply, nil
 }
 
-// Has implements cutpb.MemberServer.
+// Has implements cutpb.MemberServer. The block may have got any code since the cut.
 func (m *Member) Has(_ context.Context, req *cutpb.ReadBlockRequest) (*cutpb.HasReply, error) {
 	if err := authorize(req.Header); err != nil {
 		return nil, err
@@ -113,6 +114,13 @@ func (m *Member) Has(_ context.Context, req *cutpb.ReadBlockRequest) (*cutpb.Has
 	if err != nil {
 		return nil, err
 	}
-	_, has := m.cfg.Store.Size(id)
-	return &cutpb.HasReply{Has: has}, nil
+	reply := &cutpb.HasReply{}
+	for _, h := range blockforms.Of(id, int(req.Block.Size)) {
+		if _, has := m.cfg.Store.Size(h.Record(id)); h.Code == 0 {
+			reply.Has = has
+		} else if has {
+			reply.Pieces = append(reply.Pieces, uint64(h.Entry()))
+		}
+	}
+	return reply, nil
 }

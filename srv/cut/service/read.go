@@ -162,7 +162,7 @@ func (c *Coordinator) ReadBlock(ctx context.Context, req *cutpb.ReadBlockRequest
 		if err = c.readCopy(ctx, id, nodes, content); err == nil {
 			return true, nil
 		}
-		others, complete := c.findCopies(ctx, req, nodes)
+		others, complete := c.findRecords(ctx, req, nodes)
 		if len(others) > 0 {
 			nodes = append(nodes, others...)
 			err = c.readCopy(ctx, id, nodes, content)
@@ -184,22 +184,22 @@ func (c *Coordinator) ReadBlock(ctx context.Context, req *cutpb.ReadBlockRequest
 	return &cutpb.ReadBlockReply{Data: content}, nil
 }
 
-// outOfReach tells that the nodes which had a block at the cut are down, and that no other has it.
-func (c *Coordinator) outOfReach(ctx context.Context, req *cutpb.ReadBlockRequest, nodes []dc.NodeID) bool {
-	if len(c.onlyUp(nodes)) > 0 {
+// outOfReach tells that too many of the nodes which had a block at the cut are down, and that no others make up for it.
+func (c *Coordinator) outOfReach(ctx context.Context, req *cutpb.ReadBlockRequest, entries []dc.NodeID) bool {
+	up := c.onlyUp(entries)
+	if file.Spare(up) >= 0 {
 		return false
 	}
-	others, complete := c.findCopies(ctx, req, nodes)
-	return complete && len(others) == 0
+	others, complete := c.findRecords(ctx, req, up)
+	return complete && file.Spare(append(up, others...)) < 0
 }
 
-func (c *Coordinator) onlyUp(nodes []dc.NodeID) (up []dc.NodeID) {
-	for _, m := range c.upMembers() {
-		if slices.Contains(nodes, m.ID) {
-			up = append(up, m.ID)
-		}
-	}
-	return up
+func (c *Coordinator) onlyUp(entries []dc.NodeID) []dc.NodeID {
+	up := c.upMembers()
+	return slices.DeleteFunc(slices.Clone(entries), func(e dc.NodeID) bool {
+		node := file.HolderOf(e).Node
+		return !slices.ContainsFunc(up, func(m tree.Member) bool { return m.ID == node })
+	})
 }
 
 func (c *Coordinator) readCopy(ctx context.Context, id file.BlockID, nodes []dc.NodeID, dst []byte) error {
@@ -212,15 +212,21 @@ func (c *Coordinator) readCopy(ctx context.Context, id file.BlockID, nodes []dc.
 	return err
 }
 
-// findCopies lists the nodes that have a block, other than the known ones, and tells whether all have answered.
-func (c *Coordinator) findCopies(
+// findRecords lists the entries of a block's copies and pieces, other than the known ones, and tells whether all nodes
+// have answered.
+func (c *Coordinator) findRecords(
 	ctx context.Context, req *cutpb.ReadBlockRequest, known []dc.NodeID,
 ) (others []dc.NodeID, complete bool) {
 	call := tree.Call{Method: cutpb.Member_Has_FullMethodName, Request: req, Nodes: c.upMembers()}
 	missing := tree.Each(ctx, c.env.Fanout, call, func(n tree.Member, reply *cutpb.HasReply) {
-		if reply.Has && !slices.Contains(known, n.ID) {
+		if reply.Has {
 			others = append(others, n.ID)
 		}
+		for _, piece := range reply.Pieces {
+			h := file.HolderOf(dc.NodeID(piece))
+			h.Node = n.ID
+			others = append(others, h.Entry())
+		}
 	})
-	return others, len(missing) == 0
+	return slices.DeleteFunc(others, func(e dc.NodeID) bool { return slices.Contains(known, e) }), len(missing) == 0
 }
