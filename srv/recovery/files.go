@@ -16,10 +16,7 @@ import (
 	"missingos/storage/machine/data"
 )
 
-const (
-	dataRoot  = "/dc/data"
-	blockPage = 2048
-)
+const dataRoot = "/dc/data"
 
 // files are the data groups together.
 type files struct {
@@ -67,68 +64,6 @@ func (p *Plan) editFiles(ctx context.Context, floor uint64) error {
 	slices.SortFunc(p.Report.Files, func(a, b File) int { return cmp.Compare(a.Path, b.Path) })
 	p.Report.Incomplete = append(p.Report.Incomplete, f.nameMissingTrees()...)
 	return nil
-}
-
-// findBlocks gives the blocks of a group that no survivor has, and those that only survivors have which their rows do
-// not name. It asks the stores, because a row that is out of date may name a copy that has been deleted.
-func (p *Plan) findBlocks(ctx context.Context, g *group) (
-	lost map[file.BlockID]bool, moved map[file.BlockID][]dc.NodeID, err error,
-) {
-	lost, moved = map[file.BlockID]bool{}, map[file.BlockID][]dc.NodeID{}
-	for after := (file.BlockID{}); ; {
-		page := data.Holdings(g.state, after, blockPage)
-		if len(page) == 0 {
-			return lost, moved, nil
-		}
-		after = page[len(page)-1].Block
-		page = slices.DeleteFunc(page, func(h data.Holding) bool { return file.Restoring(h.Nodes) })
-		named, err := p.holders(ctx, page, func(h data.Holding, n dc.NodeID) bool {
-			return slices.Contains(h.Nodes, n)
-		})
-		if err != nil {
-			return nil, nil, err
-		}
-		page = slices.DeleteFunc(page, func(h data.Holding) bool { return named[h.Block] != nil })
-		others, err := p.holders(ctx, page, func(data.Holding, dc.NodeID) bool { return g.forced() })
-		if err != nil {
-			return nil, nil, err
-		}
-		for _, h := range page {
-			if nodes := others[h.Block]; nodes != nil {
-				moved[h.Block] = nodes
-			} else {
-				lost[h.Block] = true
-			}
-		}
-	}
-}
-
-// holders asks each survivor about the blocks for which worth is true, and gives those that have them.
-func (p *Plan) holders(
-	ctx context.Context, page []data.Holding, worth func(data.Holding, dc.NodeID) bool,
-) (map[file.BlockID][]dc.NodeID, error) {
-	holders := map[file.BlockID][]dc.NodeID{}
-	for _, n := range p.survivors() {
-		var ids []file.BlockID
-		for _, h := range page {
-			if worth(h, n) {
-				ids = append(ids, h.Block)
-			}
-		}
-		if len(ids) == 0 {
-			continue
-		}
-		found, err := p.members[n].has(ctx, ids)
-		if err != nil {
-			return nil, err
-		}
-		for i, id := range ids {
-			if found[i] {
-				holders[id] = append(holders[id], n)
-			}
-		}
-	}
-	return holders, nil
 }
 
 // owner gives the group of an inode, or nil.
