@@ -15,6 +15,7 @@ import (
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/srv/rpc"
 	"missingos/srv/tree"
 )
 
@@ -69,6 +70,9 @@ func (m *Member) WritePacks(ctx context.Context, req *cutpb.WritePacksRequest) (
 	case <-ctx.Done():
 		return nil, dc.Wrap(ctx.Err(), "backup", "")
 	}
+	caller := rpc.Principal(req.Header)
+	caller.Node = 0 // blocks of other nodes are read for the caller, but from this node, which the client fills in
+	ctx = dc.WithPrincipal(ctx, caller)
 	stored := new(cutpb.StoredShare)
 	_, err := chans.Await(ctx, 0, func() error {
 		defer func() { <-m.writing }()
