@@ -96,15 +96,20 @@ func eventually(t *testing.T, check func() error) {
 }
 
 // up starts a cluster of three nodes. lose kills them.
-func up(t *testing.T) (nodes []node, lose func()) {
+func up(t *testing.T) (nodes []node, lose func()) { return upWith(t, 3) }
+
+func upWith(t *testing.T, count int) (nodes []node, lose func()) {
 	dir := t.TempDir()
-	for _, name := range []string{"n1", "n2", "n3"} {
+	for i := range count {
+		name := fmt.Sprint("n", i+1)
 		nodes = append(nodes, node{t, filepath.Join(dir, name), filepath.Join(dir, name, "dc")})
 	}
 	all := node{t, dir, nodes[0].mount}
 	t.Cleanup(func() { all.sh("dcctl local down") })
-	all.sh("dcctl local up")
-	return nodes, func() { all.sh("for n in 1 2 3; do dcctl local kill $n; done; dcctl local down") }
+	all.sh(fmt.Sprint("dcctl local up --nodes ", count))
+	return nodes, func() {
+		all.sh(fmt.Sprintf("for n in {1..%d}; do dcctl local kill $n; done; dcctl local down", count))
+	}
 }
 
 func newNode(t *testing.T) node {

@@ -117,7 +117,9 @@ func (c *Manager) crowds(code file.Code, n dc.NodeID, nodes []dc.NodeID) bool {
 // placePieces chooses the entries of a block that a node is to code, or returns nil. c.mu must be held.
 func (c *Manager) placePieces(h held, code file.Code, coder dc.NodeID) (entries []dc.NodeID) {
 	var nodes []dc.NodeID
-	if c.accepts(h, coder, time.Now()) {
+	piece := h // a node that is too full for other pieces can still code its own copies, which frees space
+	piece.Bytes /= code.Data()
+	if c.accepts(piece, coder, time.Now()) {
 		nodes = append(nodes, coder)
 	}
 	set := nodePair{coder, dc.NodeID(runOf(h.Block).affinity(0) >> 32 % setsPerNode)}

@@ -146,6 +146,13 @@ func (c *Manager) planCoded(t task, h held, keep []dc.NodeID) (task, bool) {
 	return t, false
 }
 
+// awaitsRoom tells whether a block with one copy, whose pieces find no place, should wait for the space that the coding
+// of others frees. After a restore, further copies could fill the nodes so that no block is ever coded again.
+func (c *Manager) awaitsRoom(h held, now time.Time) bool {
+	return len(h.Nodes) == 1 && h.wantedCode() != 0 && !h.repairOnly && !h.awaited &&
+		now.Before(c.freeingUntil) && c.view.Load().topology.obstacle(h.wantedCode()) == ""
+}
+
 // convert has t give the block a code, or copies if that is 0. It chooses the entries unless they are given.
 func (c *Manager) convert(t task, h held, code file.Code, entries []dc.NodeID) (task, bool) {
 	now := time.Now()

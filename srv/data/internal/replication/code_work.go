@@ -18,6 +18,8 @@ const (
 	maxSideDebt = 250 * time.Millisecond
 	// backupPause is how long no block is converted after a node has said that a backup is running.
 	backupPause = 5 * time.Second
+	// freedWithin is how long after a conversion its old copy should be deleted, and the space reported.
+	freedWithin = 20 * time.Second
 )
 
 // A transfer is bytes that one node sends to another.
@@ -77,6 +79,9 @@ func (c *Manager) chargeLocked(t task, now time.Time) {
 }
 
 func (c *Manager) expectLocked(t task, sign int) {
+	if t.converts && len(t.was) == 1 {
+		c.freeingUntil = time.Now().Add(freedWithin)
+	}
 	for _, e := range t.made {
 		c.nodes[nodeOf(e)].coming += int64(sign * recordBytes(e, t.blockBytes))
 	}

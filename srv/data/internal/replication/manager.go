@@ -120,30 +120,31 @@ type Manager struct {
 	changes   atomic.Uint64 // how often a block was added, deleted or moved
 
 	// mu also covers planning, which does no I/O.
-	mu          sync.Mutex
-	members     map[dc.NodeID]Member // those of view
-	nodes       map[dc.NodeID]*nodeState
-	targets     *targetList
-	claim       claim
-	unbalanced  int64     // bytes that balancing has yet to move, at most
-	avoidUntil  time.Time // the latest of any node
-	pausedUntil time.Time // classCode waits for a backup
-	entries     map[file.BlockID]*entry
-	queue       [classes]classQueue
-	batches     int // under way
-	walks       []*walk
-	retries     map[file.BlockID]bool // to be looked at again at retryAt
-	retryAt     time.Time
-	retry       time.Duration
-	dueAt       time.Time // of the next scan
-	restUntil   time.Time // no scan starts earlier
-	scanning    bool
-	recount     bool                                   // blocks were moved during the last scan
-	checking    bool                                   // a page of noted blocks is being looked at
-	holds       map[dc.NodeID]int64                    // bytes that nodes should hold by the last round and what was moved since
-	noted       map[file.BlockID]map[file.BadCopy]bool // to be looked at, with the records that are in doubt
-	bad         map[file.BadCopy]bool                  // found to be bad by reading, and not put right yet; in a round: whether it was met
-	status      counts
+	mu           sync.Mutex
+	members      map[dc.NodeID]Member // those of view
+	nodes        map[dc.NodeID]*nodeState
+	targets      *targetList
+	claim        claim
+	unbalanced   int64     // bytes that balancing has yet to move, at most
+	avoidUntil   time.Time // the latest of any node
+	pausedUntil  time.Time // classCode waits for a backup
+	freeingUntil time.Time // copies that were coded may still take space
+	entries      map[file.BlockID]*entry
+	queue        [classes]classQueue
+	batches      int // under way
+	walks        []*walk
+	retries      map[file.BlockID]bool // to be looked at again at retryAt
+	retryAt      time.Time
+	retry        time.Duration
+	dueAt        time.Time // of the next scan
+	restUntil    time.Time // no scan starts earlier
+	scanning     bool
+	recount      bool                                   // blocks were moved during the last scan
+	checking     bool                                   // a page of noted blocks is being looked at
+	holds        map[dc.NodeID]int64                    // bytes that nodes should hold by the last round and what was moved since
+	noted        map[file.BlockID]map[file.BadCopy]bool // to be looked at, with the records that are in doubt
+	bad          map[file.BadCopy]bool                  // found to be bad by reading, and not put right yet; in a round: whether it was met
+	status       counts
 }
 
 // counts is what status tells.

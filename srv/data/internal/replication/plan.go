@@ -363,7 +363,7 @@ func (c *Manager) plan(h held) (task, bool) {
 		return t, false
 	}
 	if coded := file.Coded(h.Nodes); coded || h.wantedCode() != 0 {
-		if t, ok := c.planCoded(t, h, keep); ok || coded {
+		if t, ok := c.planCoded(t, h, keep); ok || coded || c.awaitsRoom(h, time.Now()) {
 			return t, ok
 		}
 	}

@@ -115,7 +115,8 @@ func (c *Manager) postponeLocked(h held) {
 	keep := keep(c.members, h)
 	needy := stripeOf(h, keep).lacking(h, keep) > 0 || anyOn(c.members, keep, Member.leaving) || h.needsConversion()
 	sourceless := needy && !readable(selected(h.up, func(x file.Holder) bool { return c.members[x.Node].Up }))
-	obstacle := sourceless || len(h.bad) > 0 || time.Now().Before(c.avoidUntil)
+	obstacle := sourceless || len(h.bad) > 0 || time.Now().Before(c.avoidUntil) ||
+		c.awaitsRoom(h, time.Now().Add(-retryFirst)) // also if the wait has ended since the block was planned
 	if len(h.excluded) > 0 || h.repairOnly || needy && readable(keep) && obstacle {
 		c.retryLaterLocked(h.Block)
 	}
