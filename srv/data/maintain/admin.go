@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -177,7 +176,7 @@ func (a *admin) checkStore(ctx context.Context, s *dcpb.DataStore, repair bool, 
 		find("unasked", "node "+s.Name, "the node is dead, so its blocks were not checked")
 		return out.Send(reply)
 	}
-	wrong := 0
+	wrong, wait := 0, convertedWait
 	for after := (file.BlockID{}); ; {
 		page, err := a.n.Files.ListBlocks(ctx, n, after, checkListed)
 		if err != nil {
@@ -186,7 +185,7 @@ func (a *admin) checkStore(ctx context.Context, s *dcpb.DataStore, repair bool, 
 		}
 		ids := make([]file.BlockID, len(page))
 		for i, b := range page {
-			ids[i], after = b.Block, b.Block
+			ids[i], after = b.Block.Whole(), b.Block
 		}
 		places, err := inTime(ctx, func(ctx context.Context) ([][]dc.NodeID, error) {
 			return a.n.Files.Locate(ctx, ids)
@@ -194,15 +193,19 @@ func (a *admin) checkStore(ctx context.Context, s *dcpb.DataStore, repair bool, 
 		if err != nil {
 			return err
 		}
+		converting := a.converting(ctx, n, page, places, &wait)
 		for i, b := range page {
 			switch {
-			case slices.Contains(places[i], n):
+			case file.Names(places[i], n, b.Block) || converting[b.Block]:
+			case b.Block != ids[i] && len(places[i]) > 0:
+				wrong++
+				find("surplus", "block "+ids[i].String(), "%s has a surplus piece", s.Name)
 			case len(places[i]) > 0:
 				wrong++
 				find("surplus", "block "+b.Block.String(), "%s has a surplus copy", s.Name)
 			case b.Age >= file.OrphanAge:
 				wrong++
-				find("orphan", "block "+b.Block.String(),
+				find("orphan", "block "+ids[i].String(),
 					"%s has had it for %s, and no file references it; it is deleted when two scans or repairs, %s "+
 						"apart, have confirmed that", s.Name, b.Age.Round(time.Minute), file.SettledAge)
 			}
