@@ -25,10 +25,11 @@ func dataCommands() []*Command {
 				"time, and what each node stores. The leader of the data group counts the blocks once an hour, and " +
 				"whenever a node joins, dies, drains or returns; `counted` says when it last did. If blocks have " +
 				"changed since, the command waits up to 3 s for a new count, and otherwise says `out of date`. " +
-				"For automatic rebalancing see `dcctl data planner`.",
+				"For each erasure code it shows the progress, the space saved, and how many further losses the " +
+				"blocks survive. For automatic rebalancing see `dcctl data planner`.",
 			Example: "dcctl data status\nwatch dcctl data status",
-			Exits: ", 3 some blocks have too few copies or a restore is unfinished, " +
-				"4 some blocks have no copy on a node that is up, 5 the blocks have not been counted yet",
+			Exits: ", 3 some blocks have too few copies or pieces, or a restore is unfinished, " +
+				"4 some blocks cannot be read from the nodes that are up, 5 the blocks have not been counted yet",
 			Run: runDataStatus,
 		},
 		dataCheckCommand(), dataRollbackCommand(), dataWarmCommand(),
@@ -40,6 +41,7 @@ func runDataStatus(ctx context.Context, env *Env, _ any, args []string) error {
 		return usagef("data status takes no arguments")
 	}
 	var st *dcpb.DataCareReply
+	var groups []*dcpb.AdminGroup
 	var restoring bool
 	err := env.withAdmin(ctx, func(ctx context.Context, c dcpb.AdminClient) (err error) {
 		cluster, _ := c.Status(ctx, &dcpb.AdminStatusRequest{Header: &dcpb.Header{}}) // the next call fails likewise
@@ -47,6 +49,7 @@ func runDataStatus(ctx context.Context, env *Env, _ any, args []string) error {
 			fmt.Fprintf(env.Stderr, "dcctl: warning: %s. %s\n", f.Text, f.Advice)
 			restoring = true
 		}
+		groups = cluster.GetGroups()
 		st, err = awaitBlockCount(ctx, env, c)
 		return err
 	})
@@ -56,7 +59,7 @@ func runDataStatus(ctx context.Context, env *Env, _ any, args []string) error {
 	if env.JSON {
 		err = writeJSON(env, st)
 	} else {
-		err = writeDataStatus(env.Stdout, st)
+		err = writeDataStatus(env.Stdout, st, groups)
 	}
 	switch {
 	case err != nil:
@@ -92,16 +95,16 @@ func hasCount(st *dcpb.DataCareReply) bool {
 	return st.CountedMs != 0 && (st.Blocks > 0 || !st.Outdated)
 }
 
-// few counts the blocks with fewer copies than they should have.
+// few counts the blocks with fewer copies or pieces than they should have.
 func few(st *dcpb.DataCareReply) uint64 {
-	n := uint64(0)
+	n := doctor.LackingPieces(st.Codes...)
 	for _, c := range st.Copies {
 		n += c.Few(st.Wanted)
 	}
 	return n
 }
 
-func writeDataStatus(w io.Writer, st *dcpb.DataCareReply) error {
+func writeDataStatus(w io.Writer, st *dcpb.DataCareReply, groups []*dcpb.AdminGroup) error {
 	t := tabwriter.NewWriter(w, 0, 8, 2, ' ', 0)
 	ago, size := max(time.Since(time.UnixMilli(st.CountedMs)).Round(time.Second), 0), sizeText(float64(st.Bytes))
 	switch {
@@ -155,6 +158,7 @@ func writeDataStatus(w io.Writer, st *dcpb.DataCareReply) error {
 	if st.Planner != nil {
 		writePlanner(t, st.Planner)
 	}
+	writeCodes(t, st, groups)
 	if err := t.Flush(); err != nil {
 		return err
 	}

@@ -29,7 +29,7 @@ func dataCheckCommand() *Command {
 			"lost) and no others (surplus, orphan). Copies from the last hour are not reported as orphans, " +
 			"because their file may still be open. With --read, the nodes also read every block to find " +
 			"corrupt copies. Each finding is one line: kind, place, description. Those of the kind \"file\" name " +
-			"the files that cannot be read.\n" +
+			"the files that cannot be read. The pieces of coded blocks are checked and repaired as copies are.\n" +
 			"With --repair, dangling names are removed, link counts, parents and totals are corrected, and " +
 			"files without a name are moved to /dc/data/lost+found. Copies are created, repaired and deleted " +
 			"as needed, and the check runs again. Wrong extents and block references are only reported.\n" +
@@ -116,7 +116,7 @@ const (
 )
 
 // waitCare waits until no repair is queued or under way any more. What cannot be done now is not waited for, nor is
-// balancing.
+// balancing or coding.
 func waitCare(ctx context.Context, c dcpb.AdminClient) error {
 	var done uint64
 	for idle, progressed := 0, time.Now(); idle < 4 && time.Since(progressed) < careStalled; {
@@ -126,7 +126,7 @@ func waitCare(ctx context.Context, c dcpb.AdminClient) error {
 			return err
 		}
 		// What was reported is taken up a moment later, so it takes several idle answers.
-		if idle++; st.Doing != "balancing" && (st.Queued+st.Moving > 0 || st.Doing != "") {
+		if idle++; st.Doing != "balancing" && st.Doing != "coding" && (st.Queued+st.Moving > 0 || st.Doing != "") {
 			idle = 0
 		}
 		if st.Done != done {

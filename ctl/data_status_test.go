@@ -37,7 +37,7 @@ func TestDataStatusShowsNoOldCountAsThePresent(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var out strings.Builder
 			st, err := awaitBlockCount(t.Context(), &Env{}, &countingAdmin{replies: replies})
-			if err != nil || writeDataStatus(&out, st) != nil || !strings.HasPrefix(out.String(), want) {
+			if err != nil || writeDataStatus(&out, st, nil) != nil || !strings.HasPrefix(out.String(), want) {
 				t.Errorf("got %q (%v), want %q", &out, err, want)
 			}
 		})

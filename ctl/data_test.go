@@ -15,7 +15,7 @@ import (
 func TestAGroupThatHasNotCountedHidesNoLossOfOthers(t *testing.T) {
 	var out strings.Builder
 	st := &dcpb.DataCareReply{Lost: 1, LostBlocks: []string{"b1"}, Wanted: 3, Copies: []*dcpb.DataCopies{{Copies: 2, Blocks: 5}}}
-	if err := writeDataStatus(&out, st); err != nil {
+	if err := writeDataStatus(&out, st, nil); err != nil {
 		t.Fatal(err)
 	}
 	for _, want := range []string{"being counted", "5, too few", "1, such as b1"} {
@@ -38,7 +38,9 @@ func (c stuckCare) DataStatus(
 }
 
 func TestARepairDoesNotWaitForBalancingOrForCopiesThatAreStuck(t *testing.T) {
-	for doing, limit := range map[string]time.Duration{"balancing": time.Minute, "repairing": time.Hour} {
+	for doing, limit := range map[string]time.Duration{
+		"balancing": time.Minute, "coding": time.Minute, "repairing": time.Hour,
+	} {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), limit)
 			defer cancel()

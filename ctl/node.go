@@ -43,8 +43,9 @@ func nodeCommands() []*Command {
 		},
 		emptyCommand("decommission", "drain a node, and remove it when it is empty",
 			"Drains the node, and removes it permanently when it holds no replicas and no blocks. This is refused "+
-				"if too few nodes would remain for the replicas of some group. `dcctl data status` shows the "+
-				"progress of the blocks. To remove a node that has died, use `dcctl node rm`.",
+				"if too few nodes would remain for the replicas of some group, or for the pieces of coded blocks. "+
+				"`dcctl data status` shows the progress of the blocks. To remove a node that has died, use "+
+				"`dcctl node rm`.",
 			&dcpb.AdminDrainRequest{Drain: true, Decommission: true}),
 		nodeRemoveCommand(),
 	}
@@ -98,6 +99,7 @@ func mark(ctx context.Context, env *Env, node string, req *dcpb.AdminDrainReques
 // waitEmpty tells on standard error, at each change, what is left on a node, until nothing is.
 func waitEmpty(ctx context.Context, env *Env, name string, decommission bool) error {
 	var left []string
+	var stuck stuckPieces
 	told := ""
 	for {
 		st, err := status(ctx, env)
@@ -127,11 +129,13 @@ func waitEmpty(ctx context.Context, env *Env, name string, decommission bool) er
 				fmt.Fprintln(env.Stderr, "dcctl:", now)
 				told = now
 			}
+			stuck.update(ctx, env, n.Blocks)
 		}
 		if !retry.Sleep(ctx, emptyEvery) {
 			for _, l := range append(left, reasonsFor(st, name)...) {
 				fmt.Fprintln(env.Stdout, l)
 			}
+			fmt.Fprint(env.Stdout, stuck.reasons)
 			return exitError(3)
 		}
 	}

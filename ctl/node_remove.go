@@ -21,7 +21,8 @@ func nodeRemoveCommand() *Command {
 		Long: "The node's replicas and blocks are recreated on other nodes, and its certificate is refused from now " +
 			"on. To bring the machine back, empty its data directory and join it again.\n" +
 			"The command is refused if a group would lose its majority, or if the node has the last copy of a block " +
-			"or a local volume. One of the last two full members is first drained of its replicas; if you interrupt " +
+			"or a local volume, or if it is up and too few nodes would remain for the pieces of coded blocks. " +
+			"One of the last two full members is first drained of its replicas; if you interrupt " +
 			"that, `dcctl node undrain` gives them back.\n" +
 			"NODE is a name or an id. If it is the name of one node and the id of another, write name=NODE or " +
 			"id=NODE.\nWith plain tools: echo rm > /dc/nodes/NODE/ctl",

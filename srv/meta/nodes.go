@@ -148,6 +148,11 @@ func (s *Service) SetNode(ctx context.Context, req *dcpb.MetaSetNodeRequest) (*d
 		if err := t.mayDecommission(v, n.id); err != nil {
 			return nil, err
 		}
+		if s.cfg.MayDecommission != nil && n.member() {
+			if err := s.cfg.MayDecommission(ctx, n.id); err != nil {
+				return nil, dc.Wrap(err, "decommission", n.name)
+			}
+		}
 	}
 	res, err := t.do(ctx, rpc.RequestID(req.Header), &command.MetaCommand{
 		Op: &command.MetaCommand_SetNode{SetNode: &command.MetaSetNode{Node: id, Drain: req.Drain, SetLabels: req.SetLabels, Decommission: req.Decommission}},

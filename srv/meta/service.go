@@ -56,6 +56,9 @@ type Config struct {
 	// another call to tell. Default: there is none.
 	LastCopies func(context.Context, Removal) error
 
+	// MayDecommission fails if what a full member stores outside of the groups has nowhere to go. It is optional.
+	MayDecommission func(context.Context, dc.NodeID) error
+
 	// Formats says which commands and fields the cluster may use yet. Default: all.
 	Formats dc.Formats
 	// Format012 restricts Formats further. New code sets only Formats.

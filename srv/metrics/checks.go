@@ -214,6 +214,7 @@ func (ob *observer) checkBlocks(o *observation, group string, health *dcpb.DataC
 				fmt.Sprintf("the copies of blocks on %s are out of reach", store.Name), action))
 		}
 	}
+	ob.checkCodes(o, group, health.Codes, after)
 	if restoring != "" { // its blocks get their copies only when it ends
 		ob.raise(o, 0, alert(Warning, "restore-unfinished", path.Base(restoring),
 			"the restore of this backup is unfinished, so files may be unreadable and no backup can be made",

@@ -84,15 +84,19 @@ var (
 		"group", "copies")
 	blocksLost   = ofCluster("dc_blocks_unavailable", "Blocks without a copy on a node that is up.", "group")
 	blocksQueued = ofCluster("dc_blocks_queued", "Blocks that wait to be copied or moved.", "group")
-	jobDesired   = ofCluster("dc_job_desired_tasks", "Tasks that the job asks for.", jobLabel)
-	jobPending   = ofCluster("dc_job_pending_tasks", "Tasks of the job that wait for a node.", jobLabel)
-	jobReady     = ofCluster("dc_job_ready_tasks", "Tasks of the job that are ready.", jobLabel)
-	jobFailed    = ofCluster("dc_job_failed_tasks", "Tasks of the job that have failed for good.", jobLabel)
+	codeBlocks   = ofCluster("dc_code_blocks", "Blocks with an erasure code, by the further losses that they survive.",
+		"group", "code", "spare")
+	codeBytes  = ofCluster("dc_code_bytes", "Size of blocks that have or ask for a code.", "group", "code", "state")
+	codeSaved  = ofCluster("dc_code_saved_bytes", "How much less the pieces take than copies would.", "group", "code")
+	jobDesired = ofCluster("dc_job_desired_tasks", "Tasks that the job asks for.", jobLabel)
+	jobPending = ofCluster("dc_job_pending_tasks", "Tasks of the job that wait for a node.", jobLabel)
+	jobReady   = ofCluster("dc_job_ready_tasks", "Tasks of the job that are ready.", jobLabel)
+	jobFailed  = ofCluster("dc_job_failed_tasks", "Tasks of the job that have failed for good.", jobLabel)
 
 	clusterWide = []*family{
 		nodeUp, groupReplicas, groupVotersUp, groupEntries, groupTerms, tableRows, tableBytes,
 		topicMessages, topicBytes, topicAppended, topicLag, blocksCounted, blocksLost, blocksQueued,
-		jobDesired, jobPending, jobReady, jobFailed,
+		codeBlocks, codeBytes, codeSaved, jobDesired, jobPending, jobReady, jobFailed,
 	}
 )
 

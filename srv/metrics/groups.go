@@ -108,6 +108,7 @@ func (ob *observer) group(ctx context.Context, o *observation, st tree.ReplicaSt
 		for _, c := range g.blocks.Copies {
 			o.add(blocksCounted, float64(c.Blocks), st.Name, strconv.Itoa(int(c.Copies)))
 		}
+		o.addCodes(st.Name, g.blocks.Codes)
 		o.add(blocksLost, float64(g.blocks.Lost), st.Name)
 		o.add(blocksQueued, float64(g.blocks.Queued), st.Name)
 		ob.checkBlocks(o, st.Name, g.blocks, ob.env.Map().UnfinishedRestore())

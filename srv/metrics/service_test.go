@@ -262,6 +262,9 @@ func TestAlertsOfBlocks(t *testing.T) {
 	stores := func(last string) []*dcpb.DataStore {
 		return []*dcpb.DataStore{{State: "up"}, {State: "up"}, {State: last, Blocks: 1, Known: true}}
 	}
+	coded := func(short uint64, spare ...uint64) *dcpb.DataCareReply {
+		return &dcpb.DataCareReply{Stores: stores("dead"), Codes: []*dcpb.DataCodeStatus{{Short: short, Spare: spare}}}
+	}
 	copies := func(n uint32) []*dcpb.DataCopies { return []*dcpb.DataCopies{{Copies: n, Blocks: 1}} }
 	for _, c := range []struct {
 		health *dcpb.DataCareReply
@@ -273,6 +276,9 @@ func TestAlertsOfBlocks(t *testing.T) {
 		{&dcpb.DataCareReply{Stores: stores("dead"), Copies: copies(3)}, ""}, // repaired
 		{&dcpb.DataCareReply{Stores: stores("dead"), Copies: copies(2)}, "too-few-copies"},
 		{&dcpb.DataCareReply{Stores: stores("down"), Copies: copies(3), Lost: 1}, "blocks-unavailable too-few-copies"},
+		{coded(0, 0, 0, 5), ""},
+		{coded(0, 0, 1, 4), "too-few-pieces"},
+		{coded(5, 0, 5, 0), "too-few-pieces code-needs-nodes"},
 	} {
 		o := &observation{}
 		(&observer{since: map[alertKey]time.Time{}}).checkBlocks(o, "data/0", c.health, "")

@@ -24,7 +24,10 @@ func (b *set) nodesTree() tree.Tree {
 			Node:     env.Node, IssueTime: env.IssueTime, AuthVersions: b.auth.Heartbeat, Authorize: env.Authorize,
 			EndTrash: b.endTrash, Removed: env.Removed,
 			LastCopies: func(ctx context.Context, r meta.Removal) error { // of all users, whoever asks
-				return b.lastCopies(dc.WithPrincipal(ctx, dc.System(env.Node)), r)
+				return b.lastCopies(dc.WithPrincipal(ctx, dc.System(env.Node)), env.Meta, r)
+			},
+			MayDecommission: func(ctx context.Context, n dc.NodeID) error {
+				return b.mayDecommission(dc.WithPrincipal(ctx, dc.System(env.Node)), env.Meta, n)
 			},
 		})
 		kind := b.auth.Attach(service.Kind())

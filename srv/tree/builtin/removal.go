@@ -5,17 +5,26 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
+	"missingos/srv/client"
+	"missingos/srv/data/maintain"
 	"missingos/srv/dc"
 	"missingos/srv/dc/noderef"
 	"missingos/srv/dc/work"
+	"missingos/srv/doctor"
 	"missingos/srv/meta"
 )
 
-const forceRemoval = "To give that up, add `--force`, or write `rm force`"
+const (
+	forceRemoval = "To give that up, add `--force`, or write `rm force`"
+	piecesAdvice = doctor.CodeAdvice + "; `dcctl data status` shows the progress"
+	// piecesTimeout is less than a client gives one attempt.
+	piecesTimeout = 2 * time.Second
+)
 
 // lastCopies implements meta.Config.LastCopies.
-func (b *set) lastCopies(ctx context.Context, r meta.Removal) error {
+func (b *set) lastCopies(ctx context.Context, nodes *client.Meta, r meta.Removal) error {
 	if err := b.checkLocalVolumes(ctx, r.Node); err != nil || r.Worker {
 		return err
 	}
@@ -31,11 +40,30 @@ func (b *set) lastCopies(ctx context.Context, r meta.Removal) error {
 			"more work", noderef.Name(r.Node, r.Name))
 		if slices.Contains(r.Unusable, r.Node) {
 			advice = "bring back the nodes that are down; `dcctl data check` names the files"
+		} else if errors.Is(maintain.CheckPieces(ctx, b.data, nodes, r.Node), dc.Busy) { // a drain would not finish
+			advice = "an erasure code needs the node, so " + piecesAdvice
 		}
 		return dc.Errorf(dc.Busy, "", "", "it has the last copy of some data in /dc/data, such as block %s: %s. %s",
 			found.Block, advice, forceRemoval)
 	case !found.Done:
 		return dc.Errorf(dc.Again, "", "", "looking for last copies, %d blocks checked", found.Checked)
+	case slices.Contains(r.Unusable, r.Node): // its pieces are out of reach already
+		return nil
+	}
+	err = maintain.CheckPieces(ctx, b.data, nodes, r.Node)
+	if errors.Is(err, dc.Busy) {
+		return dc.Errorf(dc.Busy, "", "", "%v: %s. To let them survive fewer losses, add `--force`, or write `rm force`",
+			err, piecesAdvice)
+	}
+	return err
+}
+
+// mayDecommission implements meta.Config.MayDecommission. In doubt it agrees, since a drain loses no piece.
+func (b *set) mayDecommission(ctx context.Context, nodes *client.Meta, n dc.NodeID) error {
+	ctx, cancel := context.WithTimeout(ctx, piecesTimeout)
+	defer cancel()
+	if err := maintain.CheckPieces(ctx, b.data, nodes, n); errors.Is(err, dc.Busy) {
+		return dc.Errorf(dc.Busy, "", "", "%v: %s", err, piecesAdvice)
 	}
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
 )
 
 // pageStorage implements page.Storage.
@@ -20,6 +21,11 @@ type pageStorage struct {
 // Space asks as the daemon, because all callers share the answer.
 func (s *pageStorage) Space(ctx context.Context) (file.Space, error) {
 	return s.data.Space(dc.WithPrincipal(ctx, dc.System(s.node)))
+}
+
+// Blocks asks as the daemon, as `dcctl data status` does for any caller.
+func (s *pageStorage) Blocks(ctx context.Context) (*dcpb.DataCareReply, error) {
+	return s.data.Care(dc.WithPrincipal(ctx, dc.System(s.node)))
 }
 
 func (s *pageStorage) MayEnter(ctx context.Context, tree, name string) error {

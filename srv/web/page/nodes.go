@@ -50,7 +50,8 @@ type health struct {
 // A status is the cluster at one time. It is not changed once it is made.
 type status struct {
 	health
-	rows []nodeRow // those that are not up come first
+	rows   []nodeRow // those that are not up come first
+	groups []*dcpb.AdminGroup
 }
 
 // statusCache shares one status among all callers who may read /dc/nodes.
@@ -95,7 +96,7 @@ func (p *page) currentStatus(ctx context.Context) (*status, error) {
 }
 
 func (p *page) summarize(nodes []*dcpb.AdminNode, groups []*dcpb.AdminGroup, quorum bool) *status {
-	s := &status{health: health{Quorum: quorum, States: map[string]int{}, Groups: len(groups)}}
+	s := &status{health: health{Quorum: quorum, States: map[string]int{}, Groups: len(groups)}, groups: groups}
 	for _, n := range nodes {
 		if n.State == "removed" {
 			continue

@@ -94,6 +94,7 @@ func Data(sources Sources) http.Handler {
 	mux.HandleFunc("POST /ui/control", p.serveControl)
 	if p.Storage != nil {
 		mux.Handle("GET /ui/space", serveJSON(p.space))
+		mux.Handle("GET /ui/codes", serveJSON(p.codes))
 		mux.Handle("GET /ui/disks", serveJSON(p.disks))
 		mux.Handle("GET /ui/tables", serveJSON(p.tables))
 		mux.Handle("GET /ui/topics", serveJSON(p.topics))

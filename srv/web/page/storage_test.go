@@ -13,6 +13,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/work"
+	"missingos/srv/dcpb"
 	"missingos/srv/metrics"
 )
 
@@ -34,6 +35,7 @@ func (f *fake) stored(expr string) (r metrics.Result) {
 		add("dc_store_free_bytes", 300*dc.GiB, "node", node, "dir", "/var/lib/dc")
 		add("dc_backup_last_timestamp_seconds", float64(i), "node", node)
 	}
+	add("dc_code_saved_bytes", 1, "group", "data/0", "code", "4+2")
 	r.Missing = f.missing()
 	add("dc_store_failed", 1, "node", "n3", "dir", hostile)
 	for _, group := range []string{"0", "1"} {
@@ -50,6 +52,13 @@ func (f *fake) stored(expr string) (r metrics.Result) {
 
 func (f *fake) Space(context.Context) (file.Space, error) {
 	return file.Space{Used: 500 * dc.GiB, Free: 300 * dc.GiB, Inodes: 1234}, f.quorum()
+}
+
+func (f *fake) Blocks(context.Context) (*dcpb.DataCareReply, error) {
+	return &dcpb.DataCareReply{Codes: []*dcpb.DataCodeStatus{{
+		Code: "4+2", Blocks: 512, Bytes: 2 * dc.GiB, PieceBytes: 3 * dc.GiB, CopyBytes: 6 * dc.GiB,
+		Spare: []uint64{0, 12, 500}, Short: 12, Obstacle: hostile,
+	}}}, f.quorum()
 }
 
 func (f *fake) MayEnter(_ context.Context, _, name string) error {
@@ -94,6 +103,9 @@ func TestStorageIsSummedSortedAndCut(t *testing.T) {
 	s := get[space](t, h, "space").Data
 	if *s.BackupMs != 300_000 || s.Trees[1] != (treeRow{Tree: "kv", Bytes: 600, Items: 60}) {
 		t.Errorf("space: %+v", s)
+	}
+	if codes := *get[[]codeRow](t, h, "codes").Data; !strings.Contains(fmt.Sprint(codes), "saved 3 GiB") {
+		t.Errorf("codes: %+v", codes)
 	}
 	f.noQuorum.Store(true)
 	if a := get[rowList[storeRow]](t, h, "tables"); a.Data != nil || !strings.Contains(a.Error, "needs a quorum") {

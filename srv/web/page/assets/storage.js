@@ -30,6 +30,14 @@ function space(data) {
   ];
 }
 
+function codeCard({ code, lines }) {
+  const title = `Erasure code ${code}`;
+  return el('section.card', el('div.card-title', el('h2', title)), table(title, [
+    ['Blocks', line => line.label],
+    ['State', line => el(line.warn ? 'span.warn' : 'span', line.text), 'sentence'],
+  ], lines));
+}
+
 function lags(topic) {
   const groups = topic.groups.map(g => el('span.tag', g.name, ' ', el('strong', count(g.lag))));
   return groups.length ? [groups.flatMap(g => [g, ' ']), topic.more > 0 && `and ${count(topic.more)} more`]
@@ -81,6 +89,7 @@ export function storageView(params) {
   return [
     heading('Storage'),
     panel({ source: 'space', render: space, every: 10, bare: true }),
+    panel({ source: 'codes', render: codes => codes.map(codeCard), every: 10, bare: true }),
     filters('storage', params, [{ name: 'q', label: 'Name of a node, disk, table, topic or volume', wide: true }]),
     lists.map(list),
   ];
