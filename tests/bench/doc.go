@@ -7,7 +7,7 @@
 //
 // All three nodes, the floors and the callers share the machine, so figures of different machines do not compare; the ratios to the floors do.
 //
-//	make bench                                  # everything, about four minutes
+//	make bench                                  # everything, about six minutes
 //	make bench BENCHFLAGS='-time 1s -only kv,lock'
 //	make bench BENCHFLAGS='-dir .dc-local'      # a cluster that runs already
 //

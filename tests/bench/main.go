@@ -137,6 +137,7 @@ var sections = []section{
 	{"dns", dnsAnswers},
 	{"ranges", rangeChanges},
 	{"backup", backups},
+	{"erasure", erasureCoding},
 	{"enforce", enforcing},
 }
 
