@@ -2,7 +2,6 @@ package linear
 
 import (
 	"cmp"
-	"math"
 	"slices"
 	"sort"
 	"sync"
@@ -10,10 +9,12 @@ import (
 	"time"
 
 	"github.com/anishathalye/porcupine"
+
+	"missingos/tests/internal/order"
 )
 
 // never is the return time of an operation that may still take effect after everything else.
-const never = math.MaxInt64
+const never = order.Never
 
 // A History collects the operations of one test. It is safe for concurrent use.
 type History struct {
@@ -61,6 +62,9 @@ func (h *History) Check(t *testing.T, model porcupine.Model, atLeast int) {
 	if h.unknown > len(h.ops)/10 {
 		t.Errorf("%d of %d outcomes are unknown: that is not what the faults explain; some causes: %v", h.unknown, len(h.ops), h.causes)
 	}
+	if h.unknown > 0 && findOrder(t, model, h.ops) {
+		return
+	}
 	result, info := porcupine.CheckOperationsVerbose(model, h.ops, checkTimeout)
 	if result == porcupine.Ok {
 		return
@@ -83,6 +87,26 @@ func (h *History) Check(t *testing.T, model porcupine.Model, atLeast int) {
 			}
 		}
 	}
+}
+
+// findOrder tells whether each partition was shown to be linearizable. Porcupine alone may not decide that with twenty
+// unknown outcomes, but it gives a second verdict on the other histories, and draws them.
+func findOrder(t *testing.T, model porcupine.Model, ops []porcupine.Operation) bool {
+	t.Helper()
+	const maxSteps = 10_000_000
+	for _, part := range model.Partition(ops) {
+		result, o := order.Find(model, part, maxSteps)
+		if result == porcupine.Ok {
+			continue
+		}
+		t.Logf("no order was found that explains client %d, %v .. %v: %s",
+			o.ClientId, at(o.Call), at(o.Return), model.DescribeOperation(o.Input, o.Output))
+		if result == porcupine.Illegal {
+			t.Error("the history is not linearizable: there is no such order")
+		}
+		return false
+	}
+	return true
 }
 
 func at(ns int64) string {
