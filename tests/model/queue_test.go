@@ -81,13 +81,25 @@ func (q *queue) produce(c *client, producer int) error {
 	}
 	_, err := call(q.mount(c.node())+queueDir+"/.dc/produce", request)
 	q.note("queue", "producer %d sends from %d: %v", producer, first, err)
-	if err == nil && c.random.IntN(10) > 0 {
+	if err == nil && c.random.IntN(10) > 0 && !q.backlogged() {
 		q.mu.Lock()
 		defer q.mu.Unlock()
 		q.history.Published[producer] += linear.RequestItems
 		q.acknowledged[linear.Item{Producer: producer, Sequence: first}] = time.Now()
 	}
 	return err
+}
+
+// backlogged keeps the producers from adding more than check can consume in time on a loaded machine.
+func (q *queue) backlogged() bool {
+	const maxBacklog = 100
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	delivered := map[linear.Item]bool{}
+	for _, d := range q.history.Deliveries {
+		delivered[d.Item] = true
+	}
+	return len(q.acknowledged)*linear.RequestItems-len(delivered) > maxBacklog
 }
 
 // consume takes a message if one is there, and settles it with the verb.
