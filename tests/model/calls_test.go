@@ -28,10 +28,11 @@ func transient(err error) bool {
 
 // mounts are those of the nodes, which change when daemons restart.
 type mounts struct {
-	dir string
+	dir   string
+	nodes int
 
 	mu     sync.Mutex
-	latest [daemons.Nodes + 1]struct {
+	latest [codingNodes + 1]struct {
 		id   uint64
 		path string
 	}
@@ -61,7 +62,7 @@ func (m *mounts) mount(node int) string {
 // recentErrors returns the causes of the last errors on each node.
 func (m *mounts) recentErrors() string {
 	var b strings.Builder
-	for node := 1; node <= daemons.Nodes; node++ {
+	for node := 1; node <= m.nodes; node++ {
 		text, _ := readFile(m.mount(node) + "/.dc/errors")
 		lines := strings.SplitAfter(text, "\n")
 		fmt.Fprintf(&b, "the last errors on n%d:\n%s", node, strings.Join(lines[:min(len(lines), 6)], ""))

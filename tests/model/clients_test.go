@@ -32,7 +32,7 @@ type event struct {
 	Kind   eventKind
 	Seed   uint64          // of begin
 	Hub    netns.Namespace // of begin: where clients reach the nodes
-	Node   int             // of a fault
+	Node   int             // of a fault, or uncached
 	Text   string          // of a fault
 	Fills  bool            // the fault fills a disk
 	Backup span            // of restored
@@ -45,6 +45,7 @@ const (
 	fault     eventKind = "fault" // is about to happen
 	recovered eventKind = "recovered"
 	stop      eventKind = "stop"
+	uncached  eventKind = "uncached"
 	restored  eventKind = "restored"
 	end       eventKind = "end"
 )
@@ -53,6 +54,8 @@ const (
 type workload struct {
 	// check runs when the faults are over and the clients have stopped.
 	check func()
+	// checkUncached gets a node that has nothing in its caches.
+	checkUncached func(node int)
 	// checkRestored gets the mount of the restored cluster, which must show a moment within the span.
 	checkRestored func(mount string, backup span)
 	// checkHistory runs last.
@@ -93,6 +96,7 @@ func runClients(t *testing.T) {
 		switch e.Kind {
 		case begin:
 			w.plan = newPlan(e.Seed)
+			w.nodes = w.cluster().Nodes
 			workloads = append(w.start(), startLogins(w, e.Hub))
 			w.awaitProgress()
 		case fault:
@@ -112,6 +116,8 @@ func runClients(t *testing.T) {
 			case t.Failed():
 			case e.Kind == stop && load.check != nil:
 				load.check()
+			case e.Kind == uncached && load.checkUncached != nil:
+				load.checkUncached(e.Node)
 			case e.Kind == restored && load.checkRestored != nil:
 				w.await("faults", func() error { _, err := os.ReadDir(w.mount(restoredNode) + "/kv"); return err })
 				load.checkRestored(w.mount(restoredNode), e.Backup)
@@ -134,6 +140,9 @@ func (w *world) start() []workload {
 	}
 	if w.has(queues) {
 		all = append(all, startQueue(w))
+	}
+	if w.codes() {
+		all = append(all, startCoding(w))
 	}
 	return append(all, startVolume(w), startResidents(w), startMappings(w), startDatasets(w))
 }

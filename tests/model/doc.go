@@ -1,4 +1,4 @@
-// Package model tests the features together, through the mounts of three real daemons, while faults happen.
+// Package model tests the features together, through the mounts of real daemons, while faults happen.
 //
 // A seed chooses the features, the operations and the faults (plan_test.go). It does not fix how they interleave, so a
 // replay may need -count. The test's process causes the faults (model_test.go), and a second process runs the clients

@@ -16,7 +16,7 @@ const (
 // each byte once it is synced. A task whose neighbour on the node has the file mapped is refused. The kernel makes the
 // stores, so that this gives EFAULT and not SIGBUS.
 const mappingJob = `#!/usr/bin/python3 -S
-#dc name=mappings type=service count=%d cpu=0.1 grace=1s
+#dc name=mappings type=service count=%d cpu=0.1 grace=1s constraints=faults==yes
 import mmap, os, random, time
 one = os.memfd_create("one")
 os.write(one, b"1")

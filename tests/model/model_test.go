@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"missingos/srv/dcpb"
+	"missingos/tests/internal/binaries"
 	"missingos/tests/internal/daemons"
 )
 
@@ -33,10 +34,7 @@ func TestModel(t *testing.T) {
 	if text := os.Getenv("DC_SOAK"); text != "" {
 		length, err := time.ParseDuration(text)
 		must(t, err)
-		for began := time.Now(); time.Since(began) < length; {
-			seed := rand.Uint64N(1e9)
-			t.Run(fmt.Sprint("seed", seed), func(t *testing.T) { run(t, newPlan(seed)) })
-		}
+		soak(t, length)
 		return
 	}
 	seeds := ciSeeds
@@ -48,7 +46,23 @@ func TestModel(t *testing.T) {
 		seeds = append(seeds, rand.Uint64N(1e9), rand.Uint64N(1e9), rand.Uint64N(1e9))
 	}
 	for _, seed := range seeds {
-		t.Run(fmt.Sprint("seed", seed), func(t *testing.T) { run(t, newPlan(seed)) })
+		t.Run(fmt.Sprint("seed", seed), func(t *testing.T) { run(t, newPlan(seed), "") })
+	}
+}
+
+// soak builds the programs before it begins, so that the source may change while it runs.
+func soak(t *testing.T, length time.Duration) {
+	dir, err := os.MkdirTemp("", "dc-soak-") // unlike t.TempDir, it can be opened to the users of tasks
+	must(t, err)
+	defer os.RemoveAll(dir)
+	must(t, os.Chmod(dir, 0o755))
+	bin := func(scale binaries.Scale) string { return filepath.Join(dir, fmt.Sprint(scale)) }
+	for _, scale := range []binaries.Scale{binaries.Real, binaries.Fast} {
+		must(t, binaries.Install(bin(scale), scale))
+	}
+	for began := time.Now(); time.Since(began) < length; {
+		p := newPlan(rand.Uint64N(1e9))
+		t.Run(fmt.Sprint("seed", p.seed), func(t *testing.T) { run(t, p, bin(p.scale)) })
 	}
 }
 
@@ -68,9 +82,12 @@ type operator struct {
 	backup span        // from the first attempt to the success
 }
 
-func run(t *testing.T, p plan) {
+// run tests the programs in bin, or builds them if that is empty.
+func run(t *testing.T, p plan, bin string) {
 	t.Log(p)
-	o := &operator{Cluster: daemons.Start(t, p.scale, ""), plan: p, random: rand.New(rand.NewPCG(p.seed, 1))}
+	cfg := p.cluster()
+	cfg.Bin = bin
+	o := &operator{Cluster: cfg.Start(t), plan: p, random: rand.New(rand.NewPCG(p.seed, 1))}
 	defer o.checkLogs()
 	o.AddStores()
 	if p.has(groups) {
@@ -89,6 +106,9 @@ func run(t *testing.T, p plan) {
 		}
 	}
 	o.tell(event{Kind: stop})
+	if p.codes() {
+		o.rereadPieces()
+	}
 	o.checkData()
 	o.Await("all replicas to be compared", func() error {
 		_, err := o.Dcctl(2, "group", "check")
@@ -112,8 +132,8 @@ func (o *operator) mustDcctl(node int, args ...string) {
 	})
 }
 
-// onlyLeftovers matches a report of nothing but copies that no block's row names.
-var onlyLeftovers = regexp.MustCompile(`^(surplus\tblock \w+\tn\d has a surplus copy\n)+$`)
+// onlyLeftovers matches a report of nothing but copies and pieces that no block's row names.
+var onlyLeftovers = regexp.MustCompile(`^(surplus\tblock \S+\tn\d has a surplus .*\n)+$`)
 
 // checkData accepts the copies that a fault has left behind, since a node deletes those only within an hour.
 func (o *operator) checkData() {
@@ -166,9 +186,7 @@ func (o *operator) strike(r round, whole []*dcpb.AdminGroup) {
 // move moves leaders, slots and ranges until ctx ends. A fault may refuse a move or interrupt it.
 func (o *operator) move(ctx context.Context, node int, whole []*dcpb.AdminGroup, r *rand.Rand) {
 	for ; ctx.Err() == nil; time.Sleep(500 * time.Millisecond) {
-		commands := []string{
-			fmt.Sprintf("group move %s --leader n%d", pick(r, whole...).Name, 1+r.IntN(daemons.Nodes)),
-		}
+		commands := []string{fmt.Sprintf("group move %s --leader n%d", pick(r, whole...).Name, 1+r.IntN(o.Size()))}
 		if o.plan.has(groups) {
 			table, key := pick(r, movedTables...), pick(r, splitKeys...)
 			listing, _ := o.Dcctl(node, "data", "slots")
@@ -212,7 +230,7 @@ var (
 // has no free byte, also of SIGBUS; see docs/limits.md.
 func (o *operator) checkLogs() {
 	filled := slices.ContainsFunc(o.plan.rounds, round.fills)
-	for node := restoredNode; node <= daemons.Nodes; node++ {
+	for node := restoredNode; node <= o.Size(); node++ {
 		for _, text := range crash.FindAllString(o.Log(node), -1) {
 			if !filled || !noSpace.MatchString(text) {
 				o.T.Errorf("n%d has crashed: %s", node, text)

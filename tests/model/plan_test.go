@@ -87,8 +87,15 @@ func newPlan(seed uint64) plan {
 		lost = daemons.DiskReplaced
 	}
 	p.rounds = append(p.rounds, round{fault: lost, node: 1 + r.IntN(daemons.Nodes), moves: r.IntN(2) == 0})
+	if p.codes() {
+		p.rounds = append(p.rounds, round{fault: declaredDead, node: 1 + r.IntN(daemons.Nodes)})
+	}
 	return p
 }
+
+// codes tells whether the run has erasure coding, and the two further nodes for it. The other runs keep three nodes,
+// where each fault hits every group and no copy has anywhere else to go.
+func (p plan) codes() bool { return p.seed%3 != 2 }
 
 // losesDisk tells whether a disk is lost for good. No file may then have only one copy.
 func (p plan) losesDisk() bool { return p.seed%2 == 0 }
@@ -96,7 +103,8 @@ func (p plan) losesDisk() bool { return p.seed%2 == 0 }
 func (p plan) has(f feature) bool { return slices.Contains(p.features, f) }
 
 func (p plan) String() string {
-	return fmt.Sprintf("DC_MODEL_SEED=%d: timeouts divided by %d, features %q", p.seed, p.scale, p.features)
+	return fmt.Sprintf("DC_MODEL_SEED=%d: timeouts divided by %d, erasure coding %t, features %q",
+		p.seed, p.scale, p.codes(), p.features)
 }
 
 func pick[T any](r *rand.Rand, from ...T) T { return from[r.IntN(len(from))] }
@@ -110,7 +118,7 @@ func TestTheSeedsOfCICoverEverything(t *testing.T) {
 
 func uncovered(seeds []uint64) []string {
 	wanted := []string{"all features", "real timeouts", "short timeouts", "moves", "overlapping faults"}
-	wanted = append(wanted, daemons.DiskMissing.Name, daemons.DiskReplaced.Name)
+	wanted = append(wanted, daemons.DiskMissing.Name, daemons.DiskReplaced.Name, "erasure coding", "three nodes")
 	for _, fault := range allFaults {
 		wanted = append(wanted, fault.Name)
 	}
@@ -119,6 +127,8 @@ func uncovered(seeds []uint64) []string {
 	for _, seed := range seeds {
 		p := newPlan(seed)
 		note("all features", len(p.features) == len(allFeatures))
+		note("erasure coding", p.codes())
+		note("three nodes", !p.codes())
 		note("real timeouts", p.scale == binaries.Real)
 		note("short timeouts", p.scale == binaries.Fast)
 		for _, r := range p.rounds {

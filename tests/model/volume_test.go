@@ -13,7 +13,7 @@ import (
 // link with that token into place. If it finds that link replaced, it says so in the log, which only the present holder
 // can do.
 const volumeJob = `#!/bin/sh
-#dc name=volume type=service count=2 grace=1s volumes=/v=/dc/data/volume:exclusive
+#dc name=volume type=service count=2 grace=1s constraints=faults==yes volumes=/v=/dc/data/volume:exclusive
 cd /v
 while sleep 0.2; do
 	echo $DC_FENCE >> log

@@ -1,4 +1,4 @@
-// Package daemons runs three real daemons for a test, each with a network namespace and a disk of its own, and causes
+// Package daemons runs real daemons for a test, each with a network namespace and a disk of its own, and causes
 // faults among them. It needs root.
 //
 // The test's process must have no file of the mounts open. A child that it starts closes such files, and would wait for
@@ -6,6 +6,7 @@
 package daemons
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,7 +28,7 @@ import (
 )
 
 const (
-	// Nodes is the number of nodes, which count from 1. Node 0 is made by [Cluster.Restore].
+	// Nodes is the usual number of nodes, which count from 1. Node 0 is made by [Cluster.Restore].
 	Nodes = 3
 	// WaitTimeout is how long anything may take that must happen. It is no measure of speed.
 	WaitTimeout = 4 * time.Minute
@@ -44,15 +45,35 @@ type Cluster struct {
 	Dir  string            // stays after a failure, with the daemons' logs
 	Nets []netns.Namespace // by node; the first has the bridge
 
-	bin     string
-	scale   binaries.Scale
-	daemons [Nodes + 1]*exec.Cmd
+	bin      string
+	scale    binaries.Scale
+	flags    func(node int) []string
+	replicas int         // of each group
+	daemons  []*exec.Cmd // by node
+}
+
+// A Config describes a cluster. Only Scale must be set.
+type Config struct {
+	Scale    binaries.Scale
+	Bin      string                  // the directory of the programs; by default they are built
+	Nodes    int                     // [Nodes] by default
+	Replicas int                     // of each group; 3 by default
+	Flags    func(node int) []string // further ones for `dcd run`
 }
 
 // Start starts a cluster that is gone after the test. It runs the programs in bin, or builds them if that is empty.
 func Start(t *testing.T, scale binaries.Scale, bin string) *Cluster {
+	return Config{Scale: scale, Bin: bin}.Start(t)
+}
+
+// Start starts a cluster that is gone after the test.
+func (cfg Config) Start(t *testing.T) *Cluster {
 	need.Program(t, "ip", "nsenter", "nft")
-	c := &Cluster{T: t, Nets: netns.Bridge(t, Nodes), bin: bin, scale: scale}
+	nets := netns.Bridge(t, cmp.Or(cfg.Nodes, Nodes))
+	c := &Cluster{
+		T: t, Nets: nets, bin: cfg.Bin, scale: cfg.Scale, flags: cfg.Flags, replicas: cmp.Or(cfg.Replicas, 3),
+		daemons: make([]*exec.Cmd, len(nets)),
+	}
 	dir, err := os.MkdirTemp("", "dc-daemons-")
 	c.must(err)
 	c.must(os.Chmod(dir, 0o755))
@@ -66,11 +87,11 @@ func Start(t *testing.T, scale binaries.Scale, bin string) *Cluster {
 	})
 	if c.bin == "" {
 		c.bin = filepath.Join(dir, "bin")
-		c.must(binaries.Install(c.bin, scale))
+		c.must(binaries.Install(c.bin, c.scale))
 	}
 	admit.Cluster(t, dir)
 	c.add(1, "init")
-	for node := 2; node <= Nodes; node++ {
+	for node := 2; node <= c.Size(); node++ {
 		var token string
 		c.Await("a join token", func() (err error) {
 			token, err = c.Dcctl(1, "node", "token")
@@ -78,9 +99,18 @@ func Start(t *testing.T, scale binaries.Scale, bin string) *Cluster {
 		})
 		c.add(node, "join --token "+strings.TrimSpace(token))
 	}
+	if cfg.Replicas != 0 {
+		c.Await("dcctl group replicas", func() error {
+			_, err := c.Dcctl(1, "group", "replicas", fmt.Sprint(cfg.Replicas))
+			return err
+		})
+	}
 	c.AwaitWhole()
 	return c
 }
+
+// Size returns the number of nodes.
+func (c *Cluster) Size() int { return len(c.Nets) - 1 }
 
 func (c *Cluster) must(err error) {
 	c.T.Helper()
@@ -120,7 +150,7 @@ func (c *Cluster) add(node int, command string) {
 
 // Restore stops all daemons, and makes node 0, a cluster of its own, from a backup. It does not wait for the mount.
 func (c *Cluster) Restore(backup string) {
-	for node := 1; node <= Nodes; node++ {
+	for node := 1; node <= c.Size(); node++ {
 		c.stop(node, syscall.SIGKILL)
 	}
 	c.add(0, "restore --from "+backup)
@@ -136,6 +166,9 @@ func (c *Cluster) start(node int) {
 	c.must(err)
 	defer log.Close()
 	daemon := c.Nets[node].Command(c.bin+"/dcd", "run", "--reserve", reserve, "--dir", StateDir(c.Dir, node))
+	if c.flags != nil {
+		daemon.Args = append(daemon.Args, c.flags(node)...)
+	}
 	daemon.Stderr = log
 	c.must(daemon.Start())
 	c.daemons[node] = daemon
@@ -190,7 +223,7 @@ func (c *Cluster) Program(name string) string { return filepath.Join(c.bin, name
 
 // RestartEach stops and starts one daemon after the other, as a service manager does, and waits for each to be back.
 func (c *Cluster) RestartEach() {
-	for node := 1; node <= Nodes; node++ {
+	for node := 1; node <= c.Size(); node++ {
 		c.stop(node, syscall.SIGTERM)
 		c.start(node)
 		c.AwaitWhole()
@@ -226,17 +259,17 @@ func (c *Cluster) Await(what string, try func() error) {
 	}
 }
 
-// AwaitWhole waits until every node sees a leader and three voters in each group. It returns the groups.
+// AwaitWhole waits until every node sees a leader and all voters in each group. It returns the groups.
 func (c *Cluster) AwaitWhole() []*dcpb.AdminGroup {
 	st := &dcpb.AdminStatusReply{}
-	for node := 1; node <= Nodes; node++ {
+	for node := 1; node <= c.Size(); node++ {
 		c.Await("the cluster", func() error {
 			out, err := c.Dcctl(node, "status", "--json")
 			if protojson.Unmarshal([]byte(out), st) != nil || st.Stale || len(st.Groups) == 0 {
 				return fmt.Errorf("n%d has no status: %v", node, err)
 			}
 			for _, g := range st.Groups {
-				if g.Leader == 0 || g.Change != "" || len(g.Replicas) != Nodes {
+				if g.Leader == 0 || g.Change != "" || len(g.Replicas) != max(c.replicas, int(g.Want)) {
 					return fmt.Errorf("n%d sees %v", node, g)
 				}
 			}

@@ -32,7 +32,7 @@ var (
 		c.Last(r, 6, 12)
 	}}
 	AllFull = Fault{"filled, and so are the others", func(c *Cluster, _ int, r *rand.Rand) {
-		for node := 1; node <= Nodes; node++ {
+		for node := 1; node <= c.Size(); node++ {
 			defer c.fill(node, 100<<20)()
 		}
 		c.Last(r, 4, 8)
@@ -53,15 +53,30 @@ var (
 		c.changeStore(node, "add")
 	}}
 	AllKilled = Fault{"killed, and so are the others", func(c *Cluster, _ int, _ *rand.Rand) {
-		for node := 1; node <= Nodes; node++ {
+		for node := 1; node <= c.Size(); node++ {
 			c.signal(node, syscall.SIGKILL)
 		}
-		for node := 1; node <= Nodes; node++ {
+		for node := 1; node <= c.Size(); node++ {
 			c.stop(node, syscall.SIGKILL)
 			c.start(node)
 		}
 	}}
 )
+
+// Kill kills daemons at the same moment. They stay down until the returned function starts them.
+func (c *Cluster) Kill(nodes ...int) (start func()) {
+	for _, node := range nodes {
+		c.signal(node, syscall.SIGKILL)
+	}
+	for _, node := range nodes {
+		c.stop(node, syscall.SIGKILL)
+	}
+	return func() {
+		for _, node := range nodes {
+			c.start(node)
+		}
+	}
+}
 
 // Last waits for a random time between so many seconds, scaled like the daemons' timeouts.
 func (c *Cluster) Last(r *rand.Rand, least, most float64) {
@@ -88,7 +103,7 @@ func pause(least, most float64) func(*Cluster, int, *rand.Rand) {
 func cutOff(least, most float64) func(*Cluster, int, *rand.Rand) {
 	return func(c *Cluster, node int, r *rand.Rand) {
 		onEachLink := func(script string) {
-			for other := 1; other <= Nodes; other++ {
+			for other := 1; other <= c.Size(); other++ {
 				if other != node {
 					c.Nets[node].Sh(script, netns.Address(other))
 					c.Nets[other].Sh(script, netns.Address(node))

@@ -9,7 +9,7 @@ import (
 
 // AddStores gives each node a further disk for blocks.
 func (c *Cluster) AddStores() {
-	for node := 1; node <= Nodes; node++ {
+	for node := 1; node <= c.Size(); node++ {
 		device, store := c.path(node, "device"), c.path(node, "store")
 		c.must(os.Mkdir(device, 0o755))
 		c.must(os.Mkdir(store, 0o755))
