@@ -14,6 +14,9 @@
 // Another test restarts all daemons ten times, under pgbench, a Go build, a queue's consumer and holders of locks
 // (testdata/rolling.sh). None of them may see an error, and no task may start again.
 //
+// A last test kills two of seven daemons while a file gets an erasure code, and again when it has it. With DC_LONG it
+// does so for each pair.
+//
 // By default each program meets every kind of fault once. These variables change that:
 //
 //	DC_SURVIVE_FAULTS    how many faults each program meets on its own node; 30 with DC_LONG
