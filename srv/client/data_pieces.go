@@ -11,7 +11,7 @@ import (
 	"missingos/srv/internal/erasure"
 )
 
-// decodeLeast is how long a piece is waited for at least. Decoding it takes K reads, so this is later than other hedges.
+// decodeLeast is how long a piece is waited for at least. It is above hedgeLeast, since decoding takes K reads.
 const decodeLeast = 100 * time.Millisecond
 
 // A stripeReading is a reading from the pieces of one code (docs/design/erasure.md#reading).
@@ -259,7 +259,8 @@ func (s *stripeReading) gather(ctx context.Context, from, to int) (parts [][]byt
 		}
 		if running < missing {
 			return nil, nil, dc.Errorf(s.kind, "block.read", s.id.String(),
-				"fewer than %d of its %d pieces could be read: %v", s.Code.Data(), s.Code.Pieces(), errors.Join(s.errs...))
+				"fewer than %d of its %d pieces could be read: %v",
+				s.Code.Data(), s.Code.Pieces(), errors.Join(s.errs...))
 		}
 		select {
 		case a := <-answers:

@@ -50,7 +50,8 @@ func TestBlocksWithNoPieceToSpareAreRebuiltFirstAndWithinTheRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const blocks, urgent, seconds = 300, 10, 20
 		var log fetchLog
-		h := codedHollow(t, 12, blocks, datatest.HollowConfig{Rate: 4 * dc.MiB, Fetch: log.fetch}, func(i int) []dc.NodeID {
+		cfg := datatest.HollowConfig{Rate: 4 * dc.MiB, Fetch: log.fetch}
+		h := codedHollow(t, 12, blocks, cfg, func(i int) []dc.NodeID {
 			if i >= blocks-urgent {
 				return piecesOn(1, 2, 3, 4, 5, 6)
 			}

@@ -172,8 +172,8 @@ func TestPiecesRespectZonesAlsoInADrain(t *testing.T) {
 			label(zones)
 			r.code("4+2")
 			wait(r.t, "two pieces in zone a of "+zones, func() bool {
-				others := slices.DeleteFunc(r.entries(), func(e dc.NodeID) bool { return zones[file.HolderOf(e).Node-1] == 'a' })
-				return len(others) == 4
+				inA := func(e dc.NodeID) bool { return zones[file.HolderOf(e).Node-1] == 'a' }
+				return len(slices.DeleteFunc(r.entries(), inA)) == 4
 			})
 		}
 		for _, h := range r.remote() {
@@ -193,10 +193,12 @@ func TestAClusterThatHasShrunkSaysSoAndCanTakeASmallerCode(t *testing.T) {
 		r.code("4+2")
 		r.kill(6)
 		r.awaitStatus("a piece is lacking", func(s *dcpb.DataCodeStatus) bool {
-			return s.Short == 1 && slices.Equal(s.Spare, []uint64{0, 1, 0}) && strings.Contains(s.Obstacle, "needs 6 nodes")
+			return s.Short == 1 && slices.Equal(s.Spare, []uint64{0, 1, 0}) &&
+				strings.Contains(s.Obstacle, "needs 6 nodes")
 		})
 		for unusable, lost := range map[uint64]bool{0: false, 5: true} {
-			q := &dcpb.DataLastCopyRequest{Header: datatest.Header(datatest.Group, 1), Node: 2, Unusable: []uint64{unusable, 6}}
+			q := &dcpb.DataLastCopyRequest{Header: datatest.Header(datatest.Group, 1), Node: 2}
+			q.Unusable = []uint64{unusable, 6}
 			if out, err := r.Service.LastCopy(r.t.Context(), q); err != nil || !out.Done || lost != (out.Block != "") {
 				r.t.Errorf("removing n2 without %v: %v, %v", q.Unusable, out, err)
 			}
@@ -230,7 +232,10 @@ func TestSomeBlocksKeepTheirCopies(t *testing.T) {
 		cause   func(*codingRig) error
 		counted func(*status) uint64
 	}{
-		"small": {func(r *codingRig) error { r.write(r.want[:file.MinCodedBytes-1]); return nil }, (*status).GetSmallBytes},
+		"small": {func(r *codingRig) error {
+			r.write(r.want[:file.MinCodedBytes-1])
+			return nil
+		}, (*status).GetSmallBytes},
 		"replicas": {
 			func(r *codingRig) error { return r.configure(file.Settings{Replicas: 4}) }, (*status).GetReplicasBytes,
 		},
@@ -293,7 +298,9 @@ func TestAMergedRowIsReducedToOneStripe(t *testing.T) {
 				r.t.Fatal(each, err)
 			}
 			merged := slices.Compact(slices.Sorted(slices.Values(slices.Concat(own, brought))))
-			move := &command.DataMove{Block: f.Block.Bytes(), Was: dc.ConvertIDs[uint64](own), Now: dc.ConvertIDs[uint64](merged)}
+			move := &command.DataMove{
+				Block: f.Block.Bytes(), Was: dc.ConvertIDs[uint64](own), Now: dc.ConvertIDs[uint64](merged),
+			}
 			op := &command.DataRelocate{Moves: []*command.DataMove{move}, UntilMs: r.Meta.Clock() + 1000}
 			r.propose(&command.DataCommand{Op: &command.DataCommand_Relocate{Relocate: op}})
 			r.awaitStatus("a scan", func(*dcpb.DataCodeStatus) bool { return len(r.entries()) == 6 })
@@ -314,7 +321,8 @@ func TestAWorkerCannotShiftItsReadWithAFalseLength(t *testing.T) {
 				q.Pieces = append(q.Pieces, uint64(h.Entry()))
 			}
 			out, err := r.Blocks(1).Read(r.t.Context(), q)
-			if honest := length == len(r.want); honest != (err == nil) || honest && !bytes.Equal(out.Data, r.want[off:off+10]) {
+			honest := length == len(r.want)
+			if honest != (err == nil) || honest && !bytes.Equal(out.Data, r.want[off:off+10]) {
 				r.t.Errorf("with a length of %d: %v, %v", length, out, err)
 			}
 		}

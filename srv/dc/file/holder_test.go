@@ -12,7 +12,8 @@ func TestEntriesAndIDsOfPiecesDecodeToWhatTheyName(t *testing.T) {
 		for i := range code.Pieces() {
 			h := Holder{Node: 1<<32 - 2, Code: code, Index: i, BlockBytes: dc.MaxBlockBytes}
 			record := h.Record(block)
-			if c, index := record.Piece(); HolderOf(h.Entry()) != h || record.Whole() != block || c != code || index != i {
+			c, index := record.Piece()
+			if HolderOf(h.Entry()) != h || record.Whole() != block || c != code || index != i {
 				t.Errorf("%v has the entry of %v, and the id %s", h, HolderOf(h.Entry()), record)
 			}
 		}

@@ -99,7 +99,7 @@ func (s Stripe) Verify(index, off int, part, trailer []byte) error {
 	return nil
 }
 
-// Decode gives a part of one piece, verified. parts has the same part of at least K pieces by index, and nil for others.
+// Decode gives a part of one piece, verified. parts has the same part of at least K pieces by index, or nil.
 func (s Stripe) Decode(index, off int, parts [][]byte, trailer []byte) ([]byte, error) {
 	parts, required := slices.Clone(parts), make([]bool, len(parts))
 	required[index] = true

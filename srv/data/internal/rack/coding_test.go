@@ -50,8 +50,9 @@ func TestAllNodesRebuildThePiecesOfALostDisk(t *testing.T) {
 		p99 := r.p99()
 		r.lose(1, func(i int) bool { return i >= first })
 		_, after := r.census()
-		t.Logf("%s, %d pieces of 4+2 lost: %.0f MB/s, so %.1f hours for a disk; users' p99 %.1f times; copysets %d to %d",
-			large.name, count, r.rate()/1e6, diskBytes/r.rate()/3600, r.p99().Seconds()/p99.Seconds(), before, after)
+		t.Logf("%s, %d pieces of 4+2 lost: %.0f MB/s, so %.1f hours for a disk; users' p99 %.1f times",
+			large.name, count, r.rate()/1e6, diskBytes/r.rate()/3600, r.p99().Seconds()/p99.Seconds())
+		t.Logf("%d copysets, and %d afterwards", before, after)
 		if one := float64(large.disks * pace.DiskRate); r.rate() < 1.3*one {
 			t.Errorf("the rate is %.1f times that of one node", r.rate()/one)
 		}

@@ -141,7 +141,8 @@ func (c *Manager) abandon(ctx context.Context, b *batch, outcomes []outcome) {
 	late := &command.DataRelocate{}
 	for i, t := range b.tasks {
 		if t.converts && outcomes[i] == taskMisplaced {
-			late.Moves = append(late.Moves, &command.DataMove{Block: t.block.Bytes(), Now: dc.ConvertIDs[uint64](t.made)})
+			move := &command.DataMove{Block: t.block.Bytes(), Now: dc.ConvertIDs[uint64](t.made)}
+			late.Moves = append(late.Moves, move)
 		}
 	}
 	if len(late.Moves) > 0 {
