@@ -29,7 +29,8 @@ func (f *FS) Control(node uint64) synth.Dir {
 		{Name: "create", Node: ctlFile{f.creator(key+"/create", dir, dc.Principal{}), f, dir, f.creator}, Hidden: true},
 		{Name: "watch", Node: f.watchFile(key+"/watch", dir)},
 		{Name: snapshotsName, Node: synth.Static(key + "/" + snapshotsName)}, // to be listed; see LookupControl
-		{Name: "where", Node: whereDir{synth.Static(key + "/where"), f, dir}},
+		{Name: "where", Node: whereDir{synth.Static(key + "/where"), f, dir, "where", nodeList}},
+		{Name: "pieces", Node: whereDir{synth.Static(key + "/pieces"), f, dir, "pieces", pieceList}, Hidden: true},
 	}
 	if dir == file.Root {
 		children = append(children, synth.Named{Name: "locks", Node: synth.Value("data/.dc/locks", synth.ValueSpec{Read: f.listLocks})})

@@ -14,11 +14,13 @@ import (
 	"missingos/srv/dc/file"
 )
 
-// A whereDir is .dc/where: it lists nothing, and has a file for each regular file of its directory.
+// A whereDir is .dc/where or .dc/pieces: it lists nothing, and has a file for each regular file of its directory.
 type whereDir struct {
 	synth.Dir
-	fs  *FS
-	dir file.Ino
+	fs      *FS
+	dir     file.Ino
+	name    string
+	holders func(entries []dc.NodeID) string // gives the end of a line
 }
 
 func (w whereDir) Lookup(ctx context.Context, name string) (synth.Node, error) {
@@ -31,14 +33,16 @@ func (w whereDir) Lookup(ctx context.Context, name string) (synth.Node, error) {
 		return nil, err
 	}
 	if a.Mode&file.TypeMask != file.Regular {
-		return nil, dc.Errorf(dc.NotFound, "where", name, "only regular files have content")
+		return nil, dc.Errorf(dc.NotFound, w.name, name, "only regular files have content")
 	}
-	read := func(ctx context.Context) ([]byte, error) { return w.fs.where(ctx, a.Ino) }
-	return synth.Value(fmt.Sprintf("data/%d/where", uint64(a.Ino)), synth.ValueSpec{Read: read}), nil
+	read := func(ctx context.Context) ([]byte, error) { return w.lines(ctx, a.Ino) }
+	return synth.Value(fmt.Sprintf("data/%d/%s", uint64(a.Ino), w.name), synth.ValueSpec{Read: read}), nil
 }
 
-// where gives a line for each published run of a file's bytes, to one who may read them. Columns, by tabs: offset, bytes, block, nodes.
-func (f *FS) where(ctx context.Context, ino file.Ino) (lines []byte, _ error) {
+// lines gives a line for each published run of a file's bytes, to one who may read them.
+// Columns, by tabs: offset, bytes, block, nodes.
+func (w whereDir) lines(ctx context.Context, ino file.Ino) (lines []byte, _ error) {
+	f := w.fs
 	ctx = dc.WithPrincipal(ctx, f.caller(ctx))
 	if _, err := f.cfg.Service.Stat(ctx, ino, fuse.R_OK); err != nil {
 		return nil, err
@@ -59,7 +63,7 @@ func (f *FS) where(ctx context.Context, ino file.Ino) (lines []byte, _ error) {
 				lines = fmt.Appendf(lines, "%d\t%d\tinline\t-\n", e.Off, e.Len)
 				continue
 			}
-			lines = fmt.Appendf(lines, "%d\t%d\t%s\t%s\n", e.Off, e.Len, e.Block, nodeList(e.Nodes))
+			lines = fmt.Appendf(lines, "%d\t%d\t%s\t%s\n", e.Off, e.Len, e.Block, w.holders(e.Nodes))
 		}
 		if from = c.To; from >= c.Attr.Size {
 			return lines, nil
@@ -70,14 +74,13 @@ func (f *FS) where(ctx context.Context, ino file.Ino) (lines []byte, _ error) {
 	}
 }
 
-func nodeList(nodes []dc.NodeID) string {
-	for _, e := range nodes {
-		if code := file.HolderOf(e).Code; code != 0 {
-			return pieceList(code, nodes)
-		}
+func nodeList(entries []dc.NodeID) string {
+	var nodes []dc.NodeID
+	for _, e := range entries {
+		nodes = append(nodes, file.HolderOf(e).Node)
 	}
 	var names []string
-	for _, n := range slices.Sorted(slices.Values(nodes)) {
+	for _, n := range slices.Compact(slices.Sorted(slices.Values(nodes))) {
 		if n == file.InBackup {
 			names = append(names, "backup")
 		} else {
@@ -87,8 +90,15 @@ func nodeList(nodes []dc.NodeID) string {
 	return strings.Join(names, ",")
 }
 
-// pieceList gives the nodes in the order of their pieces, and a further column with the code.
-func pieceList(code file.Code, entries []dc.NodeID) string {
+// pieceList gives the nodes of a coded block in the order of their pieces, and a further column with the code.
+func pieceList(entries []dc.NodeID) string {
+	var code file.Code
+	for _, e := range entries {
+		code = cmp.Or(code, file.HolderOf(e).Code)
+	}
+	if code == 0 {
+		return nodeList(entries)
+	}
 	names := slices.Repeat([]string{"-"}, code.Pieces())
 	for _, e := range entries {
 		if h := file.HolderOf(e); h.Code == code {

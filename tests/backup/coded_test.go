@@ -39,7 +39,7 @@ func TestCodedFilesAreBackedUpRestoredAndRecovered(t *testing.T) {
 // awaitForm waits until the nodes and the code of each long extent of the file f in a directory match a pattern.
 func (n node) awaitForm(dir, pattern string) {
 	n.t.Helper()
-	n.await(fmt.Sprintf(`where=$(awk '$2 >= 2^20' $M/data/%s/.dc/where/f); ! grep -vP '\t%s$' <<< $where`,
+	n.await(fmt.Sprintf(`where=$(awk '$2 >= 2^20' $M/data/%s/.dc/pieces/f); ! grep -vP '\t%s$' <<< $where`,
 		dir, pattern))
 }
 
@@ -211,7 +211,7 @@ func recoverWithLostCode(nodes []restored) {
 	n = others[0]
 	n.await("echo code 2+2 after 0s > $M/data/top/small/.dc/ctl")
 	n.awaitForm("top/small", `2\+2`)
-	named := n.sh("cut -f4 $M/data/top/{.,small}/.dc/where/f | tr , '\\n' | grep -vx n" + behind.id)
+	named := n.sh("cut -f4 $M/data/top/{.,small}/.dc/pieces/f | tr , '\\n' | grep -vx n" + behind.id)
 	n.awaitRecords(len(strings.Fields(named)))
 	replicas[1].stop(syscall.SIGKILL)
 	replicas[2].stop(syscall.SIGKILL)

@@ -177,7 +177,7 @@ func (r *erasureRun) awaitIdle(ctx context.Context) error {
 
 // settled tells whether the stores have just what the rows name and, optionally, all long blocks are coded.
 func (r *erasureRun) settled(ctx context.Context, coded bool) (bool, error) {
-	where, err := os.ReadFile(r.path(erasureWriter, "coded", ".dc/where/f"))
+	where, err := os.ReadFile(r.path(erasureWriter, "coded", ".dc/pieces/f"))
 	if err != nil {
 		return false, err
 	}

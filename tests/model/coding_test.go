@@ -277,7 +277,7 @@ func (d *codedDir) readPieces(node int, f *codedFile) error {
 }
 
 func (d *codedDir) extents(node int, f *codedFile) ([]daemons.Extent, error) {
-	where, err := readFile(d.top(node) + "/.dc/where" + f.path)
+	where, err := readFile(d.top(node) + "/.dc/pieces" + f.path)
 	return daemons.Extents(where), err
 }
 

@@ -132,7 +132,7 @@ func (c *codedCluster) write(node int, name string) {
 }
 
 func (c *codedCluster) extents(node int, name string) []daemons.Extent {
-	return daemons.Extents(c.sh(node, "cat $1/.dc/where/file", name))
+	return daemons.Extents(c.sh(node, "cat $1/.dc/pieces/file", name))
 }
 
 func (c *codedCluster) awaitExtents(node int, name, what string, good func([]daemons.Extent) bool) {

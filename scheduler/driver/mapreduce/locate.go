@@ -71,8 +71,7 @@ func parseWhere(text string) (all []extent) {
 		var e extent
 		var block, nodes string
 		if _, err := fmt.Sscan(line, &e.offset, &e.size, &block, &nodes); err == nil && nodes != "-" {
-			// A coded block has "-" for each piece that it lacks.
-			e.nodes = slices.DeleteFunc(strings.Split(nodes, ","), func(node string) bool { return node == "-" })
+			e.nodes = strings.Split(nodes, ",")
 			all = append(all, e)
 		}
 	}

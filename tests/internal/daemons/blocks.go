@@ -19,7 +19,7 @@ func (c *Cluster) DataStatus(node int) (*dcpb.DataCareReply, error) {
 	return st, nil
 }
 
-// An Extent is a line of a file in .dc/where.
+// An Extent is a line of a file in .dc/pieces.
 type Extent struct {
 	Bytes int
 	Block string
@@ -27,7 +27,7 @@ type Extent struct {
 	Code  string // empty if the block has copies
 }
 
-// Extents parses a file in .dc/where.
+// Extents parses a file in .dc/pieces.
 func Extents(where string) (all []Extent) {
 	for line := range strings.Lines(where) {
 		var e Extent
