@@ -117,6 +117,11 @@ func (n *inode) readView(ctx context.Context, v *view, off int64, dst []byte) (i
 	if err := n.fs.blocks.readContent(ctx, &v.source, &n.readers, v.content, off, dst); err != nil {
 		return 0, err
 	}
+	for p := range parts(v.content.Extents, off, end) {
+		if n.fs.extents != nil && n.fs.extents.Outdated(p.Extent) {
+			n.forget(v.content)
+		}
+	}
 	for i := range v.local {
 		v.local[i].overlay(off, dst)
 	}

@@ -13,6 +13,7 @@ type features struct {
 	cloner       TreeCloner
 	configurer   Configurer
 	disks        diskMarker
+	extents      extentChecker
 	failures     failureLister
 	flusher      flusher
 	holders      holderChecker
@@ -34,6 +35,7 @@ type features struct {
 }
 
 type (
+	extentChecker interface{ Outdated(file.Extent) bool }
 	failureLister interface{ FailedInodes() []file.Ino }
 	flusher       interface{ Flush(context.Context) error }
 	openCounter   interface{ Opened(file.Ino) }
@@ -44,6 +46,7 @@ func featuresOf(s Service) (f features) {
 	f.cloner, _ = s.(TreeCloner)
 	f.configurer, _ = s.(Configurer)
 	f.disks, _ = s.(diskMarker)
+	f.extents, _ = s.(extentChecker)
 	f.failures, _ = s.(failureLister)
 	f.flusher, _ = s.(flusher)
 	f.holders, _ = s.(holderChecker)

@@ -27,6 +27,7 @@ const (
 type movedBlocks struct {
 	mu    sync.Mutex
 	nodes map[file.BlockID][]dc.NodeID
+	told  map[file.BlockID]bool // by Data.Outdated
 }
 
 func (m *movedBlocks) where(id file.BlockID) ([]dc.NodeID, bool) {
@@ -40,9 +41,24 @@ func (m *movedBlocks) note(id file.BlockID, nodes []dc.NodeID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.nodes == nil || len(m.nodes) >= maxMoved {
-		m.nodes = map[file.BlockID][]dc.NodeID{}
+		m.nodes, m.told = map[file.BlockID][]dc.NodeID{}, map[file.BlockID]bool{}
 	}
 	m.nodes[id] = nodes
+	delete(m.told, id)
+}
+
+// Outdated tells, once, that a read has found an extent's block converted, or its pieces moved. The same is then likely
+// of the file's other blocks, so the caller should fetch the extents again.
+func (d *Data) Outdated(e file.Extent) bool {
+	m := &d.moved
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	now, known := m.nodes[e.Block]
+	if !known || m.told[e.Block] || slices.Equal(now, e.Nodes) || !file.Coded(now) && !file.Coded(e.Nodes) {
+		return false
+	}
+	m.told[e.Block] = true
+	return true
 }
 
 // badCopies remembers what was reported a moment ago.

@@ -257,7 +257,7 @@ func (r *reading) noteFailure(ctx context.Context, record file.BadCopy, err erro
 		r.bad = append(r.bad, record)
 	default:
 		r.kind = dc.Unavailable // whatever the others have: its copy may be good
-		if ctx.Err() == nil {
+		if ctx.Err() == nil && dc.KindOf(err) != dc.Again {
 			r.d.suspect.add(n)
 		}
 	}

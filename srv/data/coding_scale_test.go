@@ -2,9 +2,12 @@ package data_test
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"missingos/srv/data"
 
 	"missingos/srv/data/datatest"
 	"missingos/srv/dc"
@@ -128,6 +131,37 @@ func TestMoreBlocksThanTheQueueHoldsAreCodedWithoutAnotherScan(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		if n := countCoded(h, blocks); n != blocks || h.Status().CountedMs > start.UnixMilli() {
 			t.Errorf("%d blocks are coded: %v", n, h.Status())
+		}
+	})
+}
+
+func TestAStripeOnTwoLostDisksDoesNotWaitForRoomInTheQueue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const blocks = 67_000
+		var log fetchLog
+		last := hollowID(blocks - 1)
+		cfg := datatest.HollowConfig{Rate: 4 * dc.MiB, Fetch: log.fetch}
+		cfg.Lost = func(n dc.NodeID, id file.BlockID) bool { return n == 1 || n == 2 && id.Whole() == last }
+		cfg.Have = func(ctx context.Context, n dc.NodeID, _ []file.BlockID) error {
+			if n == 9 { // which keeps the scan at the first block
+				return sleepOrEnd(ctx, time.Hour)
+			}
+			return nil
+		}
+		h := codedHollow(t, 9, blocks, cfg, func(i int) []dc.NodeID {
+			if i == 0 {
+				return piecesOn(9, 2, 3, 4, 5, 6)
+			}
+			return piecesOn(1, 2, 3, 4, 5, 6)
+		})
+		h.Say(data.Member{Node: 9, Up: true, HasStore: true}) // it is full
+		time.Sleep(5 * time.Second)
+		if err := h.ReportLoss(1); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(5 * time.Second)
+		if !slices.ContainsFunc(log.all(), func(c loggedCopy) bool { return c.block.Whole() == last }) {
+			t.Errorf("%d other pieces were rebuilt first", len(log.all()))
 		}
 	})
 }

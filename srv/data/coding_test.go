@@ -247,15 +247,7 @@ func TestSomeBlocksKeepTheirCopies(t *testing.T) {
 			r.write(text)
 			return nil
 		}, (*status).GetCompressedBytes},
-		"shared": {func(r *codingRig) error {
-			d, ctx := r.Client(1), as(r.t, 1)
-			dir, _, _ := d.Make(ctx, file.Make{Dir: file.Root, Name: "hot", Mode: file.Dir | 0o755})
-			off := d.Configure(ctx, dir.Ino, file.Settings{Coding: file.CodingOff})
-			clone, _, _ := d.Make(ctx, file.Make{Dir: dir.Ino, Name: "clone", Mode: file.Regular | 0o644})
-			op := &command.DataClone{From: uint64(r.ino), To: uint64(clone.Ino), Len: int64(len(r.want))}
-			r.propose(&command.DataCommand{Op: &command.DataCommand_Clone{Clone: op}})
-			return off
-		}, (*status).GetSharedBytes},
+		"shared": {(*codingRig).cloneWithoutCode, (*status).GetSharedBytes},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCodingRig(t, 6, func(r *codingRig) {
@@ -270,6 +262,40 @@ func TestSomeBlocksKeepTheirCopies(t *testing.T) {
 			}, datatest.Compressed())
 		})
 	}
+}
+
+func (r *codingRig) cloneWithoutCode() error {
+	d, ctx := r.Client(1), as(r.t, 1)
+	dir, _, _ := d.Make(ctx, file.Make{Dir: file.Root, Name: "hot", Mode: file.Dir | 0o755})
+	off := d.Configure(ctx, dir.Ino, file.Settings{Coding: file.CodingOff})
+	clone, _, _ := d.Make(ctx, file.Make{Dir: dir.Ino, Name: "clone", Mode: file.Regular | 0o644})
+	op := &command.DataClone{From: uint64(r.ino), To: uint64(clone.Ino), Len: int64(len(r.want))}
+	r.propose(&command.DataCommand{Op: &command.DataCommand_Clone{Clone: op}})
+	return off
+}
+
+func TestACloneDoesNotMakeItsOriginalLessSafe(t *testing.T) {
+	withCodingRig(t, 9, func(r *codingRig) {
+		r.code("6+3")
+		if err := r.cloneWithoutCode(); err != nil {
+			r.t.Fatal(err)
+		}
+		time.Sleep(3 * time.Second)
+		r.settle("6+3")
+	})
+}
+
+func TestAReaderHearsOnceThatItsExtentsAreOutdated(t *testing.T) {
+	withCodingRig(t, 4, func(r *codingRig) {
+		r.code("2+2")
+		outdated := func(entries []dc.NodeID) bool {
+			return r.Client(1).Outdated(file.Extent{Block: r.written.Block, Nodes: entries})
+		}
+		got := []bool{outdated(r.entries()), outdated(r.written.Nodes), outdated(r.written.Nodes)}
+		if !slices.Equal(got, []bool{false, true, false}) {
+			r.t.Errorf("for the pieces, the copies, and the copies again: %v", got)
+		}
+	})
 }
 
 func (r *codingRig) propose(c *command.DataCommand) {

@@ -85,11 +85,11 @@ func (b *Blocks) Fetch(ctx context.Context, q *dcpb.BlockFetchRequest) (*dcpb.Bl
 	if len(q.Blocks) > file.MaxFetch {
 		return nil, dc.Errorf(dc.Invalid, op, "", "%d blocks exceed the limit of %d", len(q.Blocks), file.MaxFetch)
 	}
-	out := &dcpb.BlockFetchReply{}
+	out, failed := &dcpb.BlockFetchReply{}, map[dc.NodeID]bool{}
 	for _, f := range q.Blocks {
 		id, err := file.ParseBlockID(f.Block)
 		if err == nil && len(f.Deliver) > 0 {
-			err = b.deliver(ctx, id, f)
+			err = b.deliver(ctx, id, f, failed)
 		} else if err == nil {
 			err = b.fetchOne(ctx, id, f)
 		}

@@ -2,6 +2,7 @@ package data
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 
@@ -63,7 +64,9 @@ func (b *Blocks) readPieces(
 	})
 	dst := make([]byte, min(q.Len, maxReadBytes))
 	n, err := b.pieces.ReadPieces(ctx, id, entries, q.Off, dst)
-	if err != nil {
+	if errors.Is(err, dc.Unavailable) { // the worker is not to take this node for the one that failed
+		return nil, dc.Errorf(dc.Again, "", "", "%v", err)
+	} else if err != nil {
 		return nil, err
 	}
 	return &dcpb.BlockReadReply{Data: dst[:n], Sums: file.Sum(q.Off, dst[:n])}, nil
@@ -86,8 +89,9 @@ func (b *Blocks) fetchPiece(ctx context.Context, put file.BlockPut, from []uint6
 }
 
 // deliver makes a new form of a block and sends it to its nodes; see [file.Fetch]. It does not report a node that takes
-// nothing. The leader asks each of them next, and so learns which one to replace.
-func (b *Blocks) deliver(ctx context.Context, id file.BlockID, f *dcpb.BlockFetch) error {
+// nothing. The leader asks each of them next, and so learns which one to replace. Such a node is added to
+// failed and gets no more, since each attempt may take a timeout.
+func (b *Blocks) deliver(ctx context.Context, id file.BlockID, f *dcpb.BlockFetch, failed map[dc.NodeID]bool) error {
 	const op = "block.convert"
 	from, code := dc.ConvertIDs[dc.NodeID](f.Nodes), file.HolderOf(dc.NodeID(f.Deliver[0])).Code
 	mixed := slices.ContainsFunc(f.Deliver, func(e uint64) bool { return file.HolderOf(dc.NodeID(e)).Code != code })
@@ -111,11 +115,19 @@ func (b *Blocks) deliver(ctx context.Context, id file.BlockID, f *dcpb.BlockFetc
 		return err
 	}
 	var sending sync.WaitGroup
-	for _, e := range f.Deliver {
+	errs := make([]error, len(f.Deliver))
+	for i, e := range f.Deliver {
 		h, layout := file.HolderOf(dc.NodeID(e)), file.NewLayout(file.Replicas, f.Uncompressed)
-		sending.Go(func() { _ = b.pieces.PutCopy(ctx, h.Node, h.Record(id), records[h.Index], layout) })
+		if !failed[h.Node] {
+			sending.Go(func() { errs[i] = b.pieces.PutCopy(ctx, h.Node, h.Record(id), records[h.Index], layout) })
+		}
 	}
 	sending.Wait()
+	for i, err := range errs {
+		if err != nil {
+			failed[file.HolderOf(dc.NodeID(f.Deliver[i])).Node] = true
+		}
+	}
 	return nil
 }
 

@@ -82,6 +82,9 @@ func inheritLayout(dir, in *command.DataInode, by uint32) (changed bool) {
 	if protected && now.copies(in.Uid) < was.copies(in.Uid) {
 		now.replicas, now.userReplicas, now.uid = was.replicas, was.userReplicas, was.uid
 	}
+	if protected && was.coding.Code().Parity() > max(now.coding.Code().Parity(), int(now.copies(in.Uid))-1) {
+		now.coding = was.coding // it survives more losses
+	}
 	in.Layout = now.stored()
 	return now != was
 }

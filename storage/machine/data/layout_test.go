@@ -144,3 +144,22 @@ func TestLayoutOfEachBlockIsTheHighestOfItsFiles(t *testing.T) {
 		}
 	})
 }
+
+func TestOnlyASaferCodeOutlastsAnotherUsersSetting(t *testing.T) {
+	for name, stays := range map[string]bool{"4+2": false, "8+3": true} {
+		owner := user{newWorld(), t, ada}
+		dir := owner.mk(file.Root, "dir", file.Dir|0o777)
+		set := func(coding file.Coding) {
+			c := &command.DataConfigure{Ino: uint64(dir), Settings: &command.DataSettings{Coding: int64(coding)}}
+			owner.must(owner.try(&command.DataCommand{Op: &command.DataCommand_Configure{Configure: c}}))
+		}
+		code, _ := file.ParseCode(name)
+		set(file.NewCoding(code, 0))
+		own, others := owner.fileInBlock(dir, "own", 1), user{owner.world, t, bob}.fileInBlock(dir, "others", 1)
+		set(file.CodingOff)
+		a, b := owner.firstBlock(own).Coding, owner.firstBlock(others).Coding
+		if a.Asked != 0 || (b.Asked != 0) != stays {
+			t.Errorf("after %s, the user's file has %+v and the other's %+v", name, a, b)
+		}
+	}
+}

@@ -23,12 +23,13 @@ const (
 )
 
 func (h held) exemption() exemption {
-	switch copies := h.Layout.Replicas(); {
+	copies, parity := h.Layout.Replicas(), h.Coding.Asked.Code().Parity()
+	switch {
 	case h.Bytes < file.MinCodedBytes || !h.Block.Codable():
 		return exemptSmall
-	case h.Coding.Shared:
+	case h.Coding.Shared && (parity < copies || !file.Coded(h.Nodes)): // a clone must not make the original less safe
 		return exemptShared
-	case copies == 1 || copies-1 > h.Coding.Asked.Code().Parity():
+	case copies == 1 || copies-1 > parity:
 		return exemptReplicas
 	case h.Coding.NoGain:
 		return exemptCompressed
@@ -150,7 +151,7 @@ func (c *Manager) planCoded(t task, h held, keep []dc.NodeID) (task, bool) {
 // of others frees. After a restore, further copies could fill the nodes so that no block is ever coded again.
 func (c *Manager) awaitsRoom(h held, now time.Time) bool {
 	return len(h.Nodes) == 1 && h.wantedCode() != 0 && !h.repairOnly && !h.awaited &&
-		now.Before(c.freeingUntil) && c.view.Load().topology.obstacle(h.wantedCode()) == ""
+		(c.codingSingle > 0 || now.Before(c.freeingUntil)) && c.view.Load().topology.obstacle(h.wantedCode()) == ""
 }
 
 // convert has t give the block a code, or copies if that is 0. It chooses the entries unless they are given.

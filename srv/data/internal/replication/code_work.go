@@ -80,7 +80,7 @@ func (c *Manager) chargeLocked(t task, now time.Time) {
 
 func (c *Manager) expectLocked(t task, sign int) {
 	if t.converts && len(t.was) == 1 {
-		c.freeingUntil = time.Now().Add(freedWithin)
+		c.codingSingle += sign
 	}
 	for _, e := range t.made {
 		c.nodes[nodeOf(e)].coming += int64(sign * recordBytes(e, t.blockBytes))
@@ -121,8 +121,10 @@ func (c *Manager) secure(ctx context.Context, b *batch, which []int, outcomes []
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			if err != nil {
-				c.avoidLocked(n)
 				each = slices.Repeat([]error{err}, len(records[n]))
+			}
+			if !slices.Contains(each, nil) {
+				c.avoidLocked(n)
 			}
 			for at, i := range tasks[n] {
 				if each[at] != nil {
@@ -150,16 +152,7 @@ func (c *Manager) abandon(ctx context.Context, b *batch, outcomes []outcome) {
 	}
 }
 
-// walkRowsLocked has the rows from one on searched for blocks to convert, whenever the queue has room for them. Scans
-// would find only a queue's worth in each pass.
-func (c *Manager) walkRowsLocked(from file.BlockID) {
-	from.Seq = max(from.Seq, 1) - 1
-	if !slices.ContainsFunc(c.walks, func(w *walk) bool { return w.class == classCode }) {
-		c.walks = append(c.walks, &walk{class: classCode, after: from})
-	}
-}
-
-// toConvert reads the next page of such a walk. It returns all its ids, and those that need a conversion.
+// toConvert reads the next page of the walk for classCode. It returns all its ids, and those to convert.
 func (c *Manager) toConvert(after file.BlockID) (ids, found []file.BlockID, _ error) {
 	page, err := c.rows(after, nil, scanPage)
 	for _, h := range page {

@@ -20,6 +20,8 @@ const findTimeout = 2 * time.Second
 //
 // A walk waits while its class of the queue is full. A node that is gone therefore has a second walk, for classLast,
 // which skips the blocks with more than one copy left and so runs ahead.
+// What a walk finds for another class that is full is left to a new walk for that class.
+//
 // The walk for classCode has no node, and goes through the rows.
 type walk struct {
 	node  dc.NodeID
@@ -45,15 +47,34 @@ func (c *Manager) HearLoss(n dc.NodeID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.walks = slices.DeleteFunc(c.walks, func(w *walk) bool { return w.node == n && w.loss })
-	c.walkForLossLocked(n)
+	c.walkLocked(walk{node: n, class: classLast, loss: true})
 	c.restUntil = time.Time{}
 	c.dueAfterLocked(0)
 }
 
-func (c *Manager) walkForLossLocked(n dc.NodeID) {
-	if !slices.ContainsFunc(c.walks, func(w *walk) bool { return w.node == n && w.loss }) {
-		c.walks = append(c.walks, &walk{node: n, class: classFew, loss: true})
+// walkLocked starts a walk, unless there is one for the same blocks.
+func (c *Manager) walkLocked(w walk) {
+	same := func(o *walk) bool { return o.node == w.node && o.class == w.class && o.loss == w.loss }
+	if !slices.ContainsFunc(c.walks, same) {
+		c.walks = append(c.walks, &w)
 		chans.Wake(c.wakeFinder)
+	}
+}
+
+// overflowLocked has a block found again for which its class of the queue has no room. Scans alone would find only a
+// queue's worth in each pass.
+func (c *Manager) overflowLocked(h held, class int) {
+	if class == classCode {
+		before := h.Block
+		before.Seq = max(before.Seq, 1) - 1
+		c.walkLocked(walk{class: class, after: before})
+		return
+	}
+	c.dueAfterLocked(0)
+	for _, e := range h.Nodes {
+		if bad := slices.Contains(h.bad, e); class < classDrain && (bad || c.members[nodeOf(e)].gone()) {
+			c.walkLocked(walk{node: nodeOf(e), class: class, loss: bad})
+		}
 	}
 }
 
@@ -98,8 +119,7 @@ func (c *Manager) repeat(ctx context.Context, woken <-chan struct{}, step func()
 // advance queues what the next page of a walk needs, and tells whether there was one.
 func (c *Manager) advance(ctx context.Context, w *walk) bool {
 	c.mu.Lock()
-	isFull := func(class int) bool { return c.queue[class].blocks > maxQueued-scanPage }
-	full := isFull(w.class) || w.loss && isFull(classLast) || w.class == classFew && isFull(classInPlace)
+	full := c.queue[w.class].blocks > maxQueued-scanPage
 	c.mu.Unlock()
 	if full {
 		return false
@@ -112,7 +132,7 @@ func (c *Manager) advance(ctx context.Context, w *walk) bool {
 		ids, look, err = c.toConvert(w.after)
 		last = len(ids) < scanPage
 		retry.Sleep(ctx, scanBetween)
-	case w.class == classLast:
+	case w.class == classLast && !w.loss:
 		look, err = c.withOneCopy(members, ids)
 	case w.loss && !members[w.node].Up: // its return makes a scan due
 		look, last = nil, true

@@ -128,7 +128,8 @@ type Manager struct {
 	unbalanced   int64     // bytes that balancing has yet to move, at most
 	avoidUntil   time.Time // the latest of any node
 	pausedUntil  time.Time // classCode waits for a backup
-	freeingUntil time.Time // copies that were coded may still take space
+	codingSingle int       // conversions of single copies that are under way
+	freeingUntil time.Time // single copies that were coded may still take space
 	entries      map[file.BlockID]*entry
 	queue        [classes]classQueue
 	batches      int // under way
@@ -208,7 +209,8 @@ func (c *Manager) Note(id file.BlockID, node dc.NodeID) {
 func (c *Manager) noteLocked(record file.BlockID, node dc.NodeID) {
 	id := record.Whole()
 	if c.noted[id] == nil {
-		if len(c.noted) >= maxNoted {
+		// A scan reads no record, and so would not find damage. Reports of that have room of their own.
+		if len(c.noted) >= maxNoted && node == 0 || len(c.noted) >= 2*maxNoted {
 			c.dueAfterLocked(0)
 			return
 		}

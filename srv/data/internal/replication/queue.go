@@ -79,13 +79,8 @@ func (c *Manager) enqueue(h held) {
 	switch {
 	case !ok:
 		c.postponeLocked(h)
-	case t.class == classCode && c.queue[classCode].blocks >= maxQueued:
-		c.walkRowsLocked(h.Block)
 	case c.queue[t.class].blocks >= maxQueued && !h.awaited:
-		c.dueAfterLocked(0) // the next scan finds it again
-		for _, n := range h.bad {
-			c.walkForLossLocked(nodeOf(n))
-		}
+		c.overflowLocked(h, t.class)
 	default:
 		c.pushLocked(&entry{held: h, class: t.class}, t)
 	}

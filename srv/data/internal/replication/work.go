@@ -259,6 +259,9 @@ func (c *Manager) finishLocked(b *batch, outcomes []outcome, failed int) {
 		case o == taskDone:
 			done = append(done, t)
 			c.held(t)
+			if t.converts && len(t.was) == 1 {
+				c.freeingUntil = time.Now().Add(freedWithin)
+			}
 			coded := t.made != nil || t.coding.Asked != 0
 			more := coded || t.copies < t.layout.Replicas()-1 || t.class == classSurplus
 			if e.again || t.class < classCode && more {
