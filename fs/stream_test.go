@@ -167,6 +167,9 @@ print(len(got), set(got) == {b"go\n"})`, n)
 		out, err := shell(t, dir, "python3 -c '"+strings.ReplaceAll(script, "'", `'\''`)+"'")
 		done <- fmt.Sprint(strings.TrimSpace(out), " ", err)
 	}()
+	for some := 100; some < n; some += 100 { // each step has its own deadline, since threads start slowly under load
+		until(t, fmt.Sprint(some, " readers"), func() bool { return int(f.readers.Load()) >= some })
+	}
 	until(t, "a thousand readers", func() bool { return f.readers.Load() == n })
 	start := time.Now()
 	expect(t, dir, `for i in 1 2 3 4 5 6 7 8 9 10; do echo $i > t/other; cat t/other; done | tail -1; ls t`, "10\nother\ntail")
