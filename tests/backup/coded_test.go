@@ -209,10 +209,19 @@ func recoverWithLostCode(nodes []restored) {
 	behind.stop(syscall.SIGINT)
 
 	n = others[0]
+	named := "cut -f4 $M/data/top/{.,small}/.dc/pieces/f | tr , '\\n' | grep -vx n" + behind.id
+	n.await(named) // the group may need a new leader
+	n.awaitRecords(len(strings.Fields(n.sh(named))))
+	const storedKiB = "du -sk $DC_DIR/blocks | cut -f1"
+	for _, r := range others {
+		r.sh(storedKiB + " > $W/stored" + r.id)
+	}
 	n.await("echo code 2+2 after 0s > $M/data/top/small/.dc/ctl")
 	n.awaitForm("top/small", `2\+2`)
-	named := n.sh("cut -f4 $M/data/top/{.,small}/.dc/pieces/f | tr , '\\n' | grep -vx n" + behind.id)
-	n.awaitRecords(len(strings.Fields(named)))
+	// A piece of 1024 KiB replaces one of 684. The number of records ends as it began, so an old report would match.
+	for _, r := range others {
+		r.await(fmt.Sprintf("(( $(%s) - $(cat $W/stored%s) < 700 ))", storedKiB, r.id))
+	}
 	replicas[1].stop(syscall.SIGKILL)
 	replicas[2].stop(syscall.SIGKILL)
 
