@@ -121,12 +121,12 @@ func (r *codingRig) kill(n dc.NodeID) {
 	r.Say(n, srvdata.Member{Dead: true})
 }
 
-// awaitStatus waits for something in the status of the first code.
+// awaitStatus waits for something in the status of any code.
 func (r *codingRig) awaitStatus(what string, is func(*dcpb.DataCodeStatus) bool) {
 	r.t.Helper()
 	wait(r.t, what, func() bool {
 		care, err := r.Client(1).Care(as(r.t, 1))
-		return err == nil && len(care.Codes) > 0 && is(care.Codes[0])
+		return err == nil && slices.ContainsFunc(care.Codes, is)
 	})
 }
 

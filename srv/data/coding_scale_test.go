@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"missingos/srv/data"
-
 	"missingos/srv/data/datatest"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"

@@ -208,6 +208,24 @@ func TestAClusterThatHasShrunkSaysSoAndCanTakeASmallerCode(t *testing.T) {
 	})
 }
 
+func TestADrainIsStuckWhileTheNewCodeDoesNotFitEither(t *testing.T) {
+	withCodingRig(t, 6, func(r *codingRig) {
+		r.code("4+2")
+		r.Say(6, srvdata.Member{Up: true, Drain: true})
+		r.Say(5, srvdata.Member{}) // down, but not for long enough to be given up
+		stuck := func(s *dcpb.DataCodeStatus) bool { return s.Stuck == 1 }
+		r.awaitStatus("the drain is stuck", stuck)
+		r.set("3+2", 0)
+		r.Say(5, srvdata.Member{Up: true, Drain: true})
+		r.awaitStatus("the new code has no room", func(s *dcpb.DataCodeStatus) bool {
+			return s.Code == "3+2" && s.WaitingBytes > 0 && strings.Contains(s.Obstacle, "needs 5 nodes")
+		})
+		r.awaitStatus("the drain is still stuck", stuck)
+		r.Say(5, srvdata.Member{Up: true})
+		r.settle("3+2", 6)
+	})
+}
+
 func TestBlocksWaitForTheirAgeAndForBackups(t *testing.T) {
 	withCodingRig(t, 4, func(r *codingRig) {
 		var backup atomic.Bool
@@ -351,6 +369,22 @@ func TestAWorkerCannotShiftItsReadWithAFalseLength(t *testing.T) {
 			if honest != (err == nil) || honest && !bytes.Equal(out.Data, r.want[off:off+10]) {
 				r.t.Errorf("with a length of %d: %v, %v", length, out, err)
 			}
+		}
+	})
+}
+
+// After dc.Unavailable, the worker would avoid a member that is healthy.
+func TestAMemberThatCannotDecodeTellsAWorkerToTryAgain(t *testing.T) {
+	withCodingRig(t, 4, func(r *codingRig) {
+		r.code("2+2")
+		q := &dcpb.BlockReadRequest{
+			Block: r.written.Block.Bytes(), Off: 100_000, Len: 900_000, Pieces: dc.ConvertIDs[uint64](r.entries()),
+		}
+		for _, h := range r.remote() {
+			r.Cut(h.Node, true)
+		}
+		if _, err := r.Blocks(1).Read(r.t.Context(), q); dc.KindOf(err) != dc.Again {
+			r.t.Errorf("with one piece of four: %v", err)
 		}
 	})
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"missingos/srv/data/internal/replication"
-
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"

@@ -7,12 +7,11 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"missingos/srv/internal/erasure"
-
 	"missingos/srv/data"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/erasure"
 	"missingos/srv/replica"
 	"missingos/storage"
 	"missingos/storage/command"

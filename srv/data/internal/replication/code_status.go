@@ -44,7 +44,7 @@ func (c *Manager) countCoded(n *counts, h held, keep []dc.NodeID) bool {
 	if s.lacking(h, keep) > 0 && c.pieceTarget(h, nodes, nodes) == 0 {
 		sum.Short++
 	}
-	if anyOn(c.members, nodes, Member.leaving) && !h.needsConversion() {
+	if anyOn(c.members, nodes, Member.leaving) && !c.canLeaveCode(h, s) {
 		if _, to := c.betterPlace(h, s); to == 0 {
 			sum.Stuck++
 		}
@@ -53,6 +53,15 @@ func (c *Manager) countCoded(n *counts, h held, keep []dc.NodeID) bool {
 		sum.Crowded++
 	}
 	return true
+}
+
+// canLeaveCode tells whether a block should have another form than its stripe, and the nodes have room for that.
+func (c *Manager) canLeaveCode(h held, s stripe) bool {
+	want := h.wantedCode()
+	if want == 0 {
+		return c.placeCopies(h, file.Spare(s.entries)) != nil
+	}
+	return want != s.code && c.placePieces(h, want, 0) != nil
 }
 
 func addCoded(sum *dcpb.DataCodeStatus, entries []dc.NodeID, bytes int, layout file.Layout) {

@@ -7,12 +7,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"missingos/srv/dcpb"
-
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/storage/command"
 )

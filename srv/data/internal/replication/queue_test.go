@@ -36,6 +36,17 @@ func blockOn(nodes ...dc.NodeID) held {
 	return h
 }
 
+func TestManyBlocksToCodeLeaveRoomForAReportOfDamage(t *testing.T) {
+	c := idleCare(t, 4, dc.GiB)
+	for seq := range uint64(3 * maxNoted) {
+		c.hearCoding(data.CodingChanged{Block: file.BlockID{Node: 2, Boot: 1, Seq: seq}, Bytes: file.MinCodedBytes})
+	}
+	damaged := file.BadCopy{Block: blockOn().Block, Node: 3}
+	if c.Note(damaged.Block, damaged.Node); !c.noted[damaged.Block][damaged] {
+		t.Errorf("the report is not among the %d blocks to look at", len(c.noted))
+	}
+}
+
 func TestAnOlderAnswerDoesNotCancelTheRepairOfABadCopy(t *testing.T) {
 	for name, nodes := range map[string][]dc.NodeID{"nothing else to do": {1, 2, 3}, "a copy is missing too": {1, 2}} {
 		t.Run(name, func(t *testing.T) {
