@@ -7,6 +7,7 @@ import (
 	"os/signal"
 	"syscall"
 
+	_ "missingos/cmd/dcctl/internal/startgc"
 	"missingos/ctl"
 )
 
