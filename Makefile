@@ -19,6 +19,8 @@ TEST := env -u MAKEFLAGS -u MFLAGS -u MAKELEVEL $(GO) test -vet=off -count=1 -pa
 TIMED := $(CURDIR)/bin/test/timed
 TIMES := $(or $(DC_TIMES),$(CURDIR)/bin/test/times.json)
 PART = '$(TIMED)' '$(TIMES)' $@ $(TEST) -json
+# For the parts whose many processes and threads keep the processors busy.
+BUSY_PART = tests/tools/batch $(PART)
 VERSION ?= 0.14.0
 COMMIT ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
 LDFLAGS := -s -w -X missingos/srv/node.Version=$(VERSION) -X missingos/srv/node.Commit=$(COMMIT)
@@ -79,7 +81,7 @@ LONG_ALONE := missingos/tests/bench/groups $(QUIET)
 .PHONY: test-core test-sim test-tour test-packages test-s3 test-race test-unraced test-daemons test-script
 .PHONY: test-keys test-quiet
 .PHONY: deps-mount long-compute long-daemons long-packages api-baseline compat-fixture restart-fixture
-.PHONY: test-plain soak soak-size soak-disk share install uninstall package test-package test-hosts
+.PHONY: test-plain soak soak-coding soak-size soak-disk share install uninstall package test-package test-hosts
 .PHONY: bench bench-cell bench-groups bench-scale bench-size bench-peers clean
 
 help: ## this text
@@ -182,7 +184,7 @@ test-plain:
 
 # Outside CI, `make test` may have skipped most of tests/compat, for lack of root or of clients.
 test-packages: timed
-	$(PART) -p 3 -timeout 40m $(if $(DC_CI),,./tests/compat) \
+	$(BUSY_PART) -p 3 -timeout 40m $(if $(DC_CI),,./tests/compat) \
 		$(filter-out $(call list,$(QUICK)) $(RACED) $(DAEMONS) $(SCRIPT) $(QUIET),$(call list,./...))
 
 test-s3: timed
@@ -192,21 +194,21 @@ test-s3: timed
 # whose page faults take a third of the time of some tests.
 test-race: export GORACE ?= atexit_sleep_ms=0 clear_shadow_mmap_threshold=67108864
 test-race: timed
-	CGO_ENABLED=1 RAPID_CHECKS=20 $(PART) -race -p 3 -timeout 60m -skip '$(RACE_SKIP)' $(RACED)
+	CGO_ENABLED=1 RAPID_CHECKS=20 $(BUSY_PART) -race -p 3 -timeout 60m -skip '$(RACE_SKIP)' $(RACED)
 
 # What test-race leaves out of its packages, or runs with fewer checks.
 test-unraced: timed
 	set -ef; tests=$$(tests/tools/unraced '$(RACE_SKIP)' $(filter-out $(call list,$(QUICK)),$(RACED))); \
-	$(PART) -p 3 -timeout 40m $$tests
+	$(BUSY_PART) -p 3 -timeout 40m $$tests
 
 test-daemons: timed
-	$(PART) -p 4 -timeout 40m $(DAEMONS)
+	$(BUSY_PART) -p 4 -timeout 40m $(DAEMONS)
 
 test-script: timed
-	$(PART) -p 2 -timeout 60m -skip '$(FULL_KEY_SPACE)|$(QUICK_SCRIPTS)' $(SCRIPT)
+	$(BUSY_PART) -p 2 -timeout 60m -skip '$(FULL_KEY_SPACE)|$(QUICK_SCRIPTS)' $(SCRIPT)
 
 test-keys: timed
-	$(PART) -timeout 20m -run '$(FULL_KEY_SPACE)' ./tests/etcd
+	$(BUSY_PART) -timeout 20m -run '$(FULL_KEY_SPACE)' ./tests/etcd
 
 test-quiet: timed
 	$(PART) -p 1 $(QUIET)
@@ -220,6 +222,10 @@ test-long: build ## every test with its long schedule and new seeds, and program
 soak: deps ## the model test with new seeds, for as long as FOR says (needs root)
 	@[ "$$(id -u)" = 0 ] || { echo "make soak needs root" >&2; exit 1; }
 	DC_SOAK='$(FOR)' $(TEST) -v -timeout 0 ./tests/model -run '^TestModel$$'
+
+soak-coding: deps ## kill each of the 21 pairs of seven nodes, during erasure coding and after it (needs root)
+	@[ "$$(id -u)" = 0 ] || { echo "make soak-coding needs root" >&2; exit 1; }
+	$(LONG_TEST) -v ./tests/survive -run '^TestCodedFilesSurviveEachPair$$'
 
 soak-disk: build ## ten minutes of writes to disks while nearly all of this machine's memory is taken (needs root)
 	tests/software/disk-pressure bin

@@ -48,18 +48,41 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, "script: DC_SCRIPT_CLUSTERS must be a positive number")
 		os.Exit(2)
 	}
+	flag.Parse()                          // or m.Run would, and the Makefile's -parallel would win
 	_ = flag.Set("test.parallel", "1000") // all tests wait for slots, which decides their order
 	if clients, err := filepath.Abs("../../bin/s3-clients/bin"); err == nil && long() {
 		_ = os.Setenv("PATH", os.Getenv("PATH")+":"+clients)
 	}
 	clearAway()
-	if err := installMkimage(); err != nil {
+	if err := cmp.Or(mountTmpfs(), installMkimage()); err != nil {
 		fmt.Fprintln(os.Stderr, "script:", err)
 		os.Exit(2)
 	}
 	status := m.Run()
 	sweep(runDir)
 	os.Exit(status)
+}
+
+// A place is a directory of runDir that has clusters.
+type place string
+
+const (
+	onDisk   place = "d"
+	anywhere place = "a"
+)
+
+// mountTmpfs keeps the clusters that need no disk in memory, if DC_SCRIPT_TMPFS gives a size.
+func mountTmpfs() error {
+	size := os.Getenv("DC_SCRIPT_TMPFS")
+	if size == "" {
+		return nil
+	}
+	dir := filepath.Join(runDir, string(anywhere))
+	err := cmp.Or(os.MkdirAll(dir, 0o755), syscall.Mount("scripts", dir, "tmpfs", 0, "mode=755,size="+size))
+	if err != nil {
+		return fmt.Errorf("mount a tmpfs for DC_SCRIPT_TMPFS=%s: %w", size, err)
+	}
+	return nil
 }
 
 // installMkimage puts this program on the PATH of all scripts, under the name mkimage.
@@ -148,8 +171,13 @@ func up(t *testing.T, expected time.Duration) *cluster {
 // newCluster waits for a slot, and returns a cluster that has no nodes yet. It is removed when the test ends.
 func newCluster(t *testing.T, scale binaries.Scale, expected time.Duration) *cluster {
 	t.Helper()
+	return anywhere.newCluster(t, scale, expected)
+}
+
+func (p place) newCluster(t *testing.T, scale binaries.Scale, expected time.Duration) *cluster {
+	t.Helper()
 	t.Attr(admit.WaitingAttr, "slot")
-	c := clusterIn(fmt.Sprint(serial.Add(1)), programs(t, scale))
+	c := clusterIn(fmt.Sprintf("%s/%d", p, serial.Add(1)), programs(t, scale))
 	slots.acquire(expected)
 	t.Cleanup(slots.release)
 	admit.Cluster(t, filepath.Dir(c.Dir))

@@ -16,6 +16,7 @@
 //	need PROGRAM...  skips the script if a program or an absolute path is missing, or fails it in CI; dc-s3,
 //	                 dc-ingress, dc-ssh and the lockers are built
 //	fast             uses programs whose timeouts are half as long (binaries.Fast)
+//	disk             keeps the nodes out of CI's tmpfs, where the local files of a task would count as its memory
 //	takes DURATION   says roughly how long a slow script takes; the slowest start first
 //	session FILE     plays a session; the first one starts the cluster, so the other commands come before it
 //

@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/tests/internal/binaries"
 	"missingos/tests/internal/images"
 	"missingos/tests/need"
 )
@@ -113,7 +114,9 @@ func TestContainersBesidePodman(t *testing.T) {
 		need.Missing(t, fmt.Sprintf("root, and support for images (%v)", err))
 	}
 	t.Parallel()
-	p := newProbeRun(t, up(t, time.Minute))
+	c := onDisk.newCluster(t, binaries.Real, time.Minute) // the probe would notice podman's volumes in a tmpfs
+	c.start(t)
+	p := newProbeRun(t, c)
 	p.compose("up", "-d")
 	for _, s := range probedServices {
 		p.podman(strings.Fields(fmt.Sprint("run -dq --name ", s.name, " ", s.options, " oci:probe ", s.args))...)

@@ -43,13 +43,13 @@ func runScripts(t *testing.T, dir string, threeNodes bool) {
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txtar"), func(t *testing.T) {
 			t.Parallel()
-			r := &scriptRun{t: t, threeNodes: threeNodes, scale: binaries.Real}
+			r := &scriptRun{t: t, threeNodes: threeNodes, scale: binaries.Real, place: anywhere}
 			testscript.RunT(sameTest{t}, testscript.Params{
 				Files:           []string{file},
 				ContinueOnError: true,
 				Condition:       condition,
 				Cmds: map[string]func(*testscript.TestScript, bool, []string){
-					"fast": r.fast, "takes": r.takes, "need": r.need, "session": r.session,
+					"fast": r.fast, "disk": r.disk, "takes": r.takes, "need": r.need, "session": r.session,
 				},
 			})
 		})
@@ -68,6 +68,7 @@ type scriptRun struct {
 	t          *testing.T
 	threeNodes bool // whether the sessions expect a running cluster
 	scale      binaries.Scale
+	place      place
 	expected   time.Duration
 	builds     []string
 	c          *cluster // from the first session on
@@ -80,6 +81,13 @@ func (r *scriptRun) fast(ts *testscript.TestScript, neg bool, args []string) {
 	if !long() {
 		r.scale = binaries.Fast
 	}
+}
+
+func (r *scriptRun) disk(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) != 0 || r.c != nil {
+		ts.Fatalf("usage: disk, before the first session")
+	}
+	r.place = onDisk
 }
 
 func (r *scriptRun) takes(ts *testscript.TestScript, neg bool, args []string) {
@@ -142,7 +150,7 @@ func (r *scriptRun) session(ts *testscript.TestScript, neg bool, args []string) 
 		for _, name := range r.builds {
 			build(r.t, programs(r.t, r.scale), name)
 		}
-		r.c = newCluster(r.t, r.scale, r.expected)
+		r.c = r.place.newCluster(r.t, r.scale, r.expected)
 		if r.threeNodes {
 			r.c.start(r.t)
 		}

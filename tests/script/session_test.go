@@ -64,7 +64,7 @@ eventually() {
 	local end=$((SECONDS + PATIENCE)) out tries=0
 	until out=$("$@" 2>&1); do
 		if [ $SECONDS -ge $end ]; then printf '%s\n' "$out"; echo "still not after $PATIENCE s: $*"; return 1; fi
-		if ((++tries < 10)); then sleep 0.1; else sleep 0.3; fi
+		if ((++tries < 10)); then sleep 0.1; elif ((tries < 20)); then sleep 0.3; else sleep 0.7; fi
 	done
 }
 # worker NAME [TOKEN FLAGS] joins a worker to the cluster of $DC_DIR and mounts it at NAME/dc. Kill $(cat NAME/pid).

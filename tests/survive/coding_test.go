@@ -36,6 +36,7 @@ func TestCodedFilesSurviveEachPair(t *testing.T) {
 	if testing.Short() || os.Geteuid() != 0 {
 		t.Skip("it runs seven daemons, and needs root")
 	}
+	t.Parallel()
 	flags := func(int) []string { return []string{"--cache", "0", "--repair-rate", codingRate} }
 	cfg := daemons.Config{
 		Scale: binaries.Fast, Bin: os.Getenv("DC_SURVIVE_BIN"), Nodes: codingNodes, Replicas: 5, Flags: flags,

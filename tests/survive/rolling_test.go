@@ -32,6 +32,7 @@ func TestRollingRestartsAreNotNoticed(t *testing.T) {
 	if os.Geteuid() != 0 {
 		need.Missing(t, "root")
 	}
+	t.Parallel()
 	c := daemons.Start(t, binaries.Real, os.Getenv("DC_SURVIVE_BIN"))
 	script, err := filepath.Abs("testdata/rolling.sh")
 	must(t, err)

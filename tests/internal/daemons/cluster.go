@@ -243,7 +243,9 @@ func (c *Cluster) Sh(script string, args ...string) (string, error) {
 // Await repeats try until it succeeds, and meanwhile starts daemons that have exited.
 func (c *Cluster) Await(what string, try func() error) {
 	c.T.Helper()
-	for deadline := time.Now().Add(WaitTimeout); ; time.Sleep(100 * time.Millisecond) {
+	pause := 100 * time.Millisecond
+	for deadline := time.Now().Add(WaitTimeout); ; time.Sleep(pause) {
+		pause = min(pause+pause/8, 500*time.Millisecond) // most attempts run a program
 		err := try()
 		if err == nil {
 			return
