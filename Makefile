@@ -19,7 +19,7 @@ TEST := env -u MAKEFLAGS -u MFLAGS -u MAKELEVEL $(GO) test -vet=off -count=1 -pa
 TIMED := $(CURDIR)/bin/test/timed
 TIMES := $(or $(DC_TIMES),$(CURDIR)/bin/test/times.json)
 PART = '$(TIMED)' '$(TIMES)' $@ $(TEST) -json
-# For the parts whose many processes and threads keep the processors busy.
+# For the parts with many daemons. Tests that run in one process gain nothing from it.
 BUSY_PART = tests/tools/batch $(PART)
 VERSION ?= 0.14.0
 COMMIT ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
@@ -184,7 +184,7 @@ test-plain:
 
 # Outside CI, `make test` may have skipped most of tests/compat, for lack of root or of clients.
 test-packages: timed
-	$(BUSY_PART) -p 3 -timeout 40m $(if $(DC_CI),,./tests/compat) \
+	$(PART) -p 3 -timeout 40m $(if $(DC_CI),,./tests/compat) \
 		$(filter-out $(call list,$(QUICK)) $(RACED) $(DAEMONS) $(SCRIPT) $(QUIET),$(call list,./...))
 
 test-s3: timed
@@ -194,12 +194,12 @@ test-s3: timed
 # whose page faults take a third of the time of some tests.
 test-race: export GORACE ?= atexit_sleep_ms=0 clear_shadow_mmap_threshold=67108864
 test-race: timed
-	CGO_ENABLED=1 RAPID_CHECKS=20 $(BUSY_PART) -race -p 3 -timeout 60m -skip '$(RACE_SKIP)' $(RACED)
+	CGO_ENABLED=1 RAPID_CHECKS=20 $(PART) -race -p 3 -timeout 60m -skip '$(RACE_SKIP)' $(RACED)
 
 # What test-race leaves out of its packages, or runs with fewer checks.
 test-unraced: timed
 	set -ef; tests=$$(tests/tools/unraced '$(RACE_SKIP)' $(filter-out $(call list,$(QUICK)),$(RACED))); \
-	$(BUSY_PART) -p 3 -timeout 40m $$tests
+	$(PART) -p 3 -timeout 40m $$tests
 
 test-daemons: timed
 	$(BUSY_PART) -p 4 -timeout 40m $(DAEMONS)
