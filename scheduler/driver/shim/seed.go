@@ -21,10 +21,12 @@ import (
 
 const (
 	partialPrefix = ".image-copy."   // begins the names of copies that are being made, or were abandoned
+	doomedSuffix  = ".old"           // ends the names of those that are being removed
 	completeCopy  = ".image-content" // a whole copy, whose entries are being moved up
 
 	imageRoot = bundlePath + "/rootfs"
-	// seedTries bounds how often a task starts over because another one has interfered.
+	// seedTries bounds how often a step starts over because another task has interfered. That does not grow with their
+	// number: they can remove this task's copy once, and completeCopy once.
 	seedTries = 5
 )
 
@@ -78,13 +80,7 @@ func (b *Brief) seedVolume(v Volume, from, to string) error {
 	default:
 		s.mode = top.Mode()
 	}
-	for range seedTries {
-		err = s.seed()
-		if !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrExist) && !errors.Is(err, unix.ESTALE) {
-			break
-		}
-	}
-	return err
+	return s.fill()
 }
 
 func statOf(info fs.FileInfo) *syscall.Stat_t { return info.Sys().(*syscall.Stat_t) }
@@ -99,6 +95,19 @@ type seeder struct {
 }
 
 func isPartial(name string) bool { return strings.HasPrefix(name, partialPrefix) }
+
+func (s *seeder) fill() error { return despiteOthers(s.seed) }
+
+// despiteOthers starts a step over when another task has interfered.
+func despiteOthers(step func() error) (err error) {
+	for range seedTries {
+		err = step()
+		if !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrExist) && !errors.Is(err, unix.ESTALE) {
+			break
+		}
+	}
+	return err
+}
 
 // seed does nothing to a volume that has files of its own.
 func (s *seeder) seed() error {
@@ -278,17 +287,29 @@ func (s *seeder) finish() error {
 	return s.volume.Remove(completeCopy)
 }
 
-// removePartial renames each partial copy before it removes it, so that its maker can neither go on nor commit it.
+// removePartial renames each partial copy before it removes it, so that its maker can neither go on nor commit it. All
+// tasks choose the same new name, and so help each other.
 func (s *seeder) removePartial() error {
 	entries, err := fs.ReadDir(s.volume.FS(), ".")
+	if err != nil {
+		return err
+	}
 	for _, e := range entries {
-		if doomed := partialPrefix + rand.Text(); isPartial(e.Name()) && err == nil {
-			if err = s.volume.Rename(e.Name(), doomed); err == nil {
-				err = s.volume.RemoveAll(doomed)
+		if !isPartial(e.Name()) {
+			continue
+		}
+		name := strings.TrimSuffix(e.Name(), doomedSuffix)
+		err := despiteOthers(func() error {
+			if err := s.volume.Rename(name, name+doomedSuffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
+				return err
 			}
+			return s.volume.RemoveAll(name + doomedSuffix)
+		})
+		if err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
 func (s *seeder) setOwner() error {

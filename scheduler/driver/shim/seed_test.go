@@ -2,11 +2,15 @@ package shim
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"testing/fstest"
+
+	"golang.org/x/sync/errgroup"
 )
 
 // Another task commits its copy at any moment of seed, which must either find the volume empty or finish the copy. Both
@@ -37,5 +41,44 @@ func TestNoTaskStartsOnACommittedCopy(t *testing.T) {
 			}
 		}
 		volume.Close()
+	}
+}
+
+// Each task can disturb the others, so the number of tasks must not decide whether one gives up.
+func TestManyTasksFillOneVolume(t *testing.T) {
+	const tasks, rounds = 64, 10
+	image := t.TempDir()
+	var want []string
+	for i := range 4 {
+		want = append(want, fmt.Sprint("dir", i))
+		dir := filepath.Join(image, want[i])
+		if err := errors.Join(os.Mkdir(dir, 0o755), os.WriteFile(dir+"/file", nil, 0o644)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for range rounds {
+		dir := t.TempDir()
+		volume, err := os.OpenRoot(dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		s := &seeder{from: os.DirFS(image), volume: volume, uid: os.Geteuid(), gid: os.Getegid(), mode: 0o750}
+		var all errgroup.Group
+		for range tasks {
+			all.Go(func() error {
+				err := s.fill()
+				for _, name := range want {
+					_, missing := volume.Lstat(name + "/file")
+					err = errors.Join(err, missing)
+				}
+				return err
+			})
+		}
+		if err := errors.Join(all.Wait(), volume.Close()); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := fs.Glob(os.DirFS(dir), "*"); err != nil || !slices.Equal(got, want) {
+			t.Fatalf("the volume has %q (%v), want %q", got, err, want)
+		}
 	}
 }
