@@ -183,7 +183,7 @@ func (d *Data) writeBlock(ctx context.Context, ino file.Ino, data []byte, sync b
 	if err != nil {
 		return l, err
 	}
-	b, began := &newBlock{id, ino, data, file.Sum(0, data), sync, file.LayoutOf(ctx)}, d.c.Clock()
+	b, began := &newBlock{id, ino, data, file.Sum(0, data), sync, file.LayoutOf(ctx), true}, d.c.Clock()
 	err = persist(ctx, func(ctx context.Context) (err error) {
 		l, err = d.place(ctx, b)
 		for errors.Is(err, dc.NoSpace) && d.AwaitTrash(ctx, began) {
@@ -231,6 +231,12 @@ func persist(ctx context.Context, attempt func(context.Context) error) error {
 	}
 }
 
+// A putOutcome is a node's answer to a new block.
+type putOutcome struct {
+	node dc.NodeID
+	err  error
+}
+
 // place asks each node once at most to store a block.
 func (d *Data) place(ctx context.Context, b *newBlock) (file.Location, error) {
 	const op = "block.write"
@@ -241,11 +247,7 @@ func (d *Data) place(ctx context.Context, b *newBlock) (file.Location, error) {
 	if enough == 0 {
 		return file.Location{}, dc.Errorf(dc.Unavailable, op, id.String(), "no node with a block store is known")
 	}
-	type outcome struct {
-		node dc.NodeID
-		err  error
-	}
-	outcomes := make(chan outcome, len(nodes))
+	outcomes := make(chan putOutcome, len(nodes))
 	running := map[dc.NodeID]bool{} // by node: whether it is worth waiting for
 	way := &delivery{newBlock: b, chain: d.chainOf(b, nodes[:want])}
 	if b.sync && len(b.data) <= smallBlock {
@@ -260,7 +262,7 @@ func (d *Data) place(ctx context.Context, b *newBlock) (file.Location, error) {
 				if !d.refused(err) {
 					d.suspect.note(n, err)
 				}
-				outcomes <- outcome{n, err}
+				outcomes <- putOutcome{n, err}
 			})
 		})
 	}
@@ -300,6 +302,9 @@ func (d *Data) place(ctx context.Context, b *newBlock) (file.Location, error) {
 			}
 			return l, nil
 		case <-ctx.Done():
+			if b.disposable {
+				d.writes.Go(func() { d.discardLate(ctx, id, outcomes, len(running)) })
+			}
 			return l, dc.Errorf(dc.KindOf(ctx.Err()), op, id.String(), "%d of %d replicas written in time: %w",
 				len(l.Nodes), enough, cmp.Or(errors.Join(errs...), ctx.Err()))
 		}
@@ -311,6 +316,17 @@ func (d *Data) place(ctx context.Context, b *newBlock) (file.Location, error) {
 		return l, errs[0]
 	}
 	return l, dc.Errorf(worst(errs), op, id.String(), "only %d of at least %d replicas could be written: %w", len(l.Nodes), enough, errors.Join(errs...))
+}
+
+// discardLate discards the copies that were still on their way when their writer gave up.
+func (d *Data) discardLate(ctx context.Context, id file.BlockID, outcomes <-chan putOutcome, running int) {
+	late := file.Location{Block: id}
+	for range running {
+		if o := <-outcomes; o.err == nil {
+			late.Nodes = append(late.Nodes, o.node)
+		}
+	}
+	d.DiscardBlocks(ctx, []file.Location{late})
 }
 
 // worst is the kind that a failed write is reported as: a full disk is what its user can do something about.
@@ -325,16 +341,27 @@ func worst(errs []error) dc.Kind {
 
 // DiscardBlocks gives back the room of blocks that were written and that no commit has named or will: else each try to write to a disk that is nearly
 // full would take some of what is left. Those of nodes that do not answer in time are collected an hour later.
+// A write often fails because ctx has ended, so that ends only the wait for the deletion.
 func (d *Data) DiscardBlocks(ctx context.Context, blocks []file.Location) {
-	ctx, cancel := context.WithTimeout(ctx, d.c.cfg.AttemptTimeout)
-	defer cancel()
 	byNode := map[dc.NodeID][]file.BlockID{}
 	for _, l := range blocks {
 		for _, n := range l.Nodes {
 			byNode[n] = append(byNode[n], l.Block)
 		}
 	}
-	_, _ = askAll(slices.Collect(maps.Keys(byNode)), func(n dc.NodeID) (any, error) { return nil, d.DeleteBlocks(ctx, n, byNode[n]) })
+	done := make(chan struct{})
+	d.writes.Go(func() {
+		defer close(done)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.c.cfg.AttemptTimeout)
+		defer cancel()
+		_, _ = askAll(slices.Collect(maps.Keys(byNode)), func(n dc.NodeID) (any, error) {
+			return nil, d.DeleteBlocks(ctx, n, byNode[n])
+		})
+	})
+	select {
+	case <-done:
+	case <-ctx.Done():
+	}
 }
 
 // DeleteBlocks has a node delete blocks, those that should be there excepted: see data.Blocks.Delete.

@@ -35,6 +35,8 @@ type newBlock struct {
 	// sync has the first two nodes sync a small block as they take it, which saves two calls. The third does within a second.
 	sync   bool
 	layout file.Layout
+	// disposable is set if no commit will name the block after its placement has failed.
+	disposable bool
 }
 
 // A delivery is a block on its way to its nodes, once.
