@@ -73,7 +73,8 @@ func (b *buffer) write(off int64, p []byte) {
 // own gives the data of run i to be changed: a copy, if it has been sent.
 func (b *buffer) own(i int) []byte {
 	r := &b.runs[i]
-	if b.sent[r.off] != nil {
+	if e := b.sent[r.off]; e != nil {
+		e.giveUp()
 		r.data, b.sent[r.off] = slices.Clone(r.data), nil
 	}
 	return r.data
@@ -116,6 +117,8 @@ func (b *buffer) absorb(later *buffer) {
 	case b.empty():
 		*b = *later
 	default:
+		b.giveUpSent()
+		later.giveUpSent()
 		for i := range b.runs {
 			b.runs[i].data = slices.Clone(b.runs[i].data)
 		}

@@ -7,6 +7,7 @@ import (
 	"weak"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 )
 
@@ -20,6 +21,20 @@ type early struct {
 	where   file.Location // set before done is closed
 	claimed atomic.Bool   // by a flush, or for discarding
 	taken   chan struct{} // closed by the flush that has claimed it
+	useless chan struct{} // is woken when no flush will ask for it
+}
+
+// giveUp discards the block now, unless a flush has claimed it. On a full disk, a program that tries again would
+// otherwise find the space taken by its last attempts.
+func (e *early) giveUp() { chans.Wake(e.useless) }
+
+// giveUpSent is for when the runs that were sent are dropped or copied.
+func (b *buffer) giveUpSent() {
+	for _, e := range b.sent {
+		if e != nil {
+			e.giveUp()
+		}
+	}
 }
 
 // sendEarlyLocked begins to send dirty runs that are full, each once, a few at a time.
@@ -34,7 +49,10 @@ func (n *inode) sendEarlyLocked() {
 		if n.dirty.sent == nil {
 			n.dirty.sent = map[int64]*early{}
 		}
-		e := &early{first: weak.Make(&r.data[0]), began: time.Now(), done: make(chan struct{}), taken: make(chan struct{})}
+		e := &early{
+			first: weak.Make(&r.data[0]), began: time.Now(),
+			done: make(chan struct{}), taken: make(chan struct{}), useless: make(chan struct{}, 1),
+		}
 		n.dirty.sent[r.off] = e
 		n.sending++
 		data := make(chan []byte, 1) // a closure would hold on to it
@@ -64,6 +82,8 @@ func (n *inode) sendEarly(ctx context.Context, e *early, data []byte) {
 	}
 	select {
 	case <-e.taken:
+	case <-e.useless:
+		discard()
 	case <-ctx.Done():
 		discard()
 	}

@@ -186,3 +186,34 @@ func TestEarlyBlocksAmongFaults(t *testing.T) {
 		})
 	}
 }
+
+// A program that tries again and again on a full disk would otherwise keep it full with its own failed attempts.
+func TestEarlyBlocksThatNoFlushCanUseAreDiscardedAtOnce(t *testing.T) {
+	for name, spoil := range map[string]func(*scribe){
+		"dropped": func(w *scribe) {
+			w.n.mu.Lock()
+			defer w.n.mu.Unlock()
+			w.n.dropLocked(errClosed)
+		},
+		"overwritten": func(w *scribe) { w.write(0, 1) },
+		"merged with data that was refused": func(w *scribe) {
+			w.n.mu.Lock()
+			defer w.n.mu.Unlock()
+			w.n.flushing.insert(0, 0, []byte("refused"))
+			w.n.flushing.absorb(&w.n.dirty)
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newScribe(t)
+			w.write(0, 5)
+			time.Sleep(2 * writeTakes)
+			spoil(w)
+			synctest.Wait()
+			w.s.mu.Lock()
+			defer w.s.mu.Unlock()
+			if w.s.written != 1 || len(w.s.loose) > 0 {
+				t.Errorf("%s: %d of %d blocks are left, want 0 of 1", name, len(w.s.loose), w.s.written)
+			}
+		})
+	}
+}

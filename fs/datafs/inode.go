@@ -146,6 +146,8 @@ func (f *FS) release(n *inode) (last bool) {
 // dropLocked gives up what is not published. The caller has the turn.
 func (n *inode) dropLocked(cause error) {
 	n.noteDropLocked(cause)
+	n.dirty.giveUpSent()
+	n.flushing.giveUpSent()
 	n.dirty, n.flushing, n.tail, n.flushingTail = buffer{}, buffer{}, nil, nil
 	n.forfeit = false
 	n.changedAroundPagesLocked()

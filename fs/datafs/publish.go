@@ -249,6 +249,7 @@ func (n *inode) committed(commit *file.Commit, attr file.Attr, runs int) {
 		n.mtime++
 	}
 	rest := n.flushing.runs[runs:]
+	n.flushing.giveUpSent()
 	n.flushing = buffer{runs: rest}
 	for _, r := range rest {
 		n.flushing.bytes += int64(len(r.data))

@@ -283,6 +283,8 @@ func TestAFullDiskLooksBeyondManyEntriesThatFreeNothing(t *testing.T) {
 	const links = 16_400 // more than one look at the trash finds
 	a := smallDisk(t)
 	write(t, a+"/kept", "")
+	// The leader takes a file for open until its node's next report, and the look would then pass over it.
+	write(t, a+"/large", pattern(40*dc.MiB))
 	var removals errgroup.Group
 	removals.SetLimit(16)
 	for i := range links {
@@ -292,7 +294,6 @@ func TestAFullDiskLooksBeyondManyEntriesThatFreeNothing(t *testing.T) {
 		})
 	}
 	check(t, removals.Wait())
-	write(t, a+"/large", pattern(40*dc.MiB))
 	check(t, os.Remove(a+"/large"))
 	writeWhenThereIsRoom(t, a+"/new", pattern(40*dc.MiB))
 	if left := len(list(t, a+"/.dc/trash")); left != links {
