@@ -2,6 +2,7 @@ package fs
 
 import (
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -15,15 +16,22 @@ const (
 )
 
 // buffers hold the largest request or answer; smaller ones the most common.
-var buffers = [...]struct {
+var buffers = [...]bufferPool{
+	{size: 2 * headerBytes}, {size: 128*dc.KiB + headerBytes}, {size: maxWriteBytes + headerBytes},
+}
+
+// A bufferPool has buffers of one size. It keeps the last one itself: under the race detector, a sync.Pool drops every
+// fourth, and each read of a request would pay for a quarter of the largest buffer.
+type bufferPool struct {
 	size int
-	pool sync.Pool
-}{{size: 2 * headerBytes}, {size: 128*dc.KiB + headerBytes}, {size: maxWriteBytes + headerBytes}}
+	last atomic.Pointer[buffer]
+	rest sync.Pool
+}
 
 // A buffer is borrowed from one of buffers.
 type buffer struct {
 	bytes []byte
-	pool  *sync.Pool
+	pool  *bufferPool
 }
 
 func borrow(size int) *buffer {
@@ -31,13 +39,20 @@ func borrow(size int) *buffer {
 	for i < len(buffers)-1 && buffers[i].size < size {
 		i++
 	}
-	if b, ok := buffers[i].pool.Get().(*buffer); ok {
+	if b := buffers[i].last.Swap(nil); b != nil {
 		return b
 	}
-	return &buffer{make([]byte, buffers[i].size), &buffers[i].pool}
+	if b, ok := buffers[i].rest.Get().(*buffer); ok {
+		return b
+	}
+	return &buffer{make([]byte, buffers[i].size), &buffers[i]}
 }
 
-func (b *buffer) giveBack() { b.pool.Put(b) }
+func (b *buffer) giveBack() {
+	if !b.pool.last.CompareAndSwap(nil, b) {
+		b.pool.rest.Put(b)
+	}
+}
 
 // serve takes requests and answers them, for as long as the connection needs this goroutine. The last reader starts
 // another before it answers.
