@@ -38,6 +38,7 @@ func restartCommands() []*Command {
 			"Before each node the command waits until all other nodes are up and all their replicas are up to " +
 			"date, and after it until the node has caught up. It stops with the reason if that does not happen. " +
 			"The node that answers the command is restarted last. It is safe to interrupt and to run again.\n" +
+			"Before the first node it also waits for the repair of coded blocks that have no piece to spare.\n" +
 			"A daemon of 0.11 cannot be asked to restart, and --rolling is refused while a node runs 0.11 or 0.12.",
 		Example: "dcctl node restart --rolling\ndcctl node restart third",
 		Flags: func(fs *flag.FlagSet) any {
@@ -144,6 +145,9 @@ func (r *restart) plan(ctx context.Context, args []string) ([]*dcpb.AdminNode, e
 	}
 	if st, err = r.awaitHealth(ctx, min(r.timeout, firstHealthTimeout), except); err != nil {
 		return nil, fmt.Errorf("nothing was restarted, because the cluster is not healthy: %w", err)
+	}
+	if err := r.awaitPieces(ctx); err != nil {
+		return nil, fmt.Errorf("nothing was restarted: %w", err)
 	}
 	if slices.ContainsFunc(st.Groups, func(g *dcpb.AdminGroup) bool { return len(g.Replicas) < 3 }) {
 		fmt.Fprintln(r.env.Stderr, "dcctl: with fewer than three replicas, requests wait while a node restarts")
