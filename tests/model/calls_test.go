@@ -20,9 +20,12 @@ import (
 // errNotYet marks a state that should pass.
 var errNotYet = errors.New("still so at the deadline")
 
+// errRefused marks a change that a fault has prevented. It must have had no effect.
+var errRefused = errors.New("refused because of a fault")
+
 // transient tells whether a fault can explain an error.
 func transient(err error) bool {
-	explained := []error{errNotYet, unix.EIO, unix.ENOTCONN, unix.ECONNABORTED, unix.ESTALE, unix.ENOSPC}
+	explained := []error{errNotYet, errRefused, unix.EIO, unix.ENOTCONN, unix.ECONNABORTED, unix.ESTALE, unix.ENOSPC}
 	return slices.ContainsFunc(explained, func(e error) bool { return errors.Is(err, e) })
 }
 

@@ -157,6 +157,7 @@ func (f *fileTree) rename(from string) error {
 	return f.change(version{}, "rename "+from+" "+to, func(top string) error { return unix.Rename(top+from, top+to) })
 }
 
+// replace may be refused if the file has one copy and cannot get another soon, as while its node is down.
 func (f *fileTree) replace(from string) error {
 	to := pick(f.random, f.model.live(0)...)
 	if f.model[to] == f.model[from] {
@@ -167,7 +168,13 @@ func (f *fileTree) replace(from string) error {
 	if f.changed = to; f.trash {
 		v.trashed = &trashed{path: to}
 	}
-	return f.change(v, "rename "+from+" over "+to, func(top string) error { return unix.Rename(top+from, top+to) })
+	return f.change(v, "replace "+to+" with "+from, func(top string) error {
+		err := unix.Rename(top+from, top+to)
+		if err == unix.EXDEV && path.Dir(from) != path.Dir(to) && (f.singleCopies || f.faulted.Load()) {
+			return fmt.Errorf("%w: %w", errRefused, err)
+		}
+		return err
+	})
 }
 
 // remove reads a file after its last name has gone, and often takes what it has removed out of the trash again.
@@ -295,6 +302,7 @@ func (f *fileTree) setReplicas(dir string) error {
 	if line == "replicas 1" && f.losesDisk() {
 		line = "replicas 2"
 	}
+	f.singleCopies = f.singleCopies || line == "replicas 1"
 	return f.change(version{}, line+" for "+dir, func(top string) error { return control(top+dir, line) })
 }
 

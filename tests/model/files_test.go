@@ -27,6 +27,7 @@ type fileTree struct {
 	*client
 	name                    string
 	trash, quota, writeBack bool
+	singleCopies            bool // a directory has had "replicas 1"
 
 	model    tree
 	versions []version // the first is the empty tree
@@ -263,6 +264,9 @@ func (f *fileTree) change(v version, text string, do func(top string) error) err
 	} else if !f.writeBack {
 		v.durable = time.Now()
 	}
+	if errors.Is(err, errRefused) {
+		v.listing, v.usage, v.trashed = f.latest().listing, f.latest().usage, f.latest().trashed
+	}
 	f.versions = append(f.versions, v)
 	return err
 }
@@ -293,6 +297,8 @@ func (f *fileTree) check(mount string, when span) {
 				len(got.differences(f.versions[i].listing, f.versions[i+1].listing)) == 0 {
 				return nil
 			} else if i < most && f.versions[i+1].rollback && got.mixes(f.versions[i].listing, f.versions[i+1].listing) {
+				return nil
+			} else if i < most && f.versions[i+1].kind == "replace" && got.hasRenameLink(f.versions[i].listing) {
 				return nil
 			}
 		}

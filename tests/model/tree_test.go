@@ -197,6 +197,13 @@ func (l listing) mixes(before, after listing) bool {
 	return true
 }
 
+// hasRenameLink tells whether the only difference is the name that a file with one copy has before it replaces another.
+func (l listing) hasRenameLink(before listing) bool {
+	rest := maps.Clone(l)
+	maps.DeleteFunc(rest, func(path string, _ inode) bool { return strings.Contains(path, "/.rename-") })
+	return len(rest) == len(l)-1 && maps.Equal(rest, before)
+}
+
 // between tells whether an inode has the first bytes of the write that leads from before to after.
 func (i inode) between(before, after inode) bool {
 	n := 0
