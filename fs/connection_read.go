@@ -20,8 +20,8 @@ var buffers = [...]bufferPool{
 	{size: 2 * headerBytes}, {size: 128*dc.KiB + headerBytes}, {size: maxWriteBytes + headerBytes},
 }
 
-// A bufferPool has buffers of one size. It keeps the last one itself: under the race detector, a sync.Pool drops every
-// fourth, and each read of a request would pay for a quarter of the largest buffer.
+// A bufferPool has buffers of one size. Under the race detector it keeps the last one itself: a sync.Pool then drops
+// every fourth, and each read of a request would pay for a quarter of the largest buffer.
 type bufferPool struct {
 	size int
 	last atomic.Pointer[buffer]
@@ -39,8 +39,10 @@ func borrow(size int) *buffer {
 	for i < len(buffers)-1 && buffers[i].size < size {
 		i++
 	}
-	if b := buffers[i].last.Swap(nil); b != nil {
-		return b
+	if raceDetector {
+		if b := buffers[i].last.Swap(nil); b != nil {
+			return b
+		}
 	}
 	if b, ok := buffers[i].rest.Get().(*buffer); ok {
 		return b
@@ -49,7 +51,7 @@ func borrow(size int) *buffer {
 }
 
 func (b *buffer) giveBack() {
-	if !b.pool.last.CompareAndSwap(nil, b) {
+	if !raceDetector || !b.pool.last.CompareAndSwap(nil, b) {
 		b.pool.rest.Put(b)
 	}
 }
