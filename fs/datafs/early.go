@@ -20,13 +20,12 @@ type early struct {
 	done    chan struct{}
 	where   file.Location // set before done is closed
 	claimed atomic.Bool   // by a flush, or for discarding
-	taken   chan struct{} // closed by the flush that has claimed it
-	useless chan struct{} // is woken when no flush will ask for it
+	decided chan struct{} // is woken when a flush has claimed it, or when none will
 }
 
 // giveUp discards the block now, unless a flush has claimed it. On a full disk, a program that tries again would
 // otherwise find the space taken by its last attempts.
-func (e *early) giveUp() { chans.Wake(e.useless) }
+func (e *early) giveUp() { chans.Wake(e.decided) }
 
 // giveUpSent is for when the runs that were sent are dropped or copied.
 func (b *buffer) giveUpSent() {
@@ -51,7 +50,7 @@ func (n *inode) sendEarlyLocked() {
 		}
 		e := &early{
 			first: weak.Make(&r.data[0]), began: time.Now(),
-			done: make(chan struct{}), taken: make(chan struct{}), useless: make(chan struct{}, 1),
+			done: make(chan struct{}), decided: make(chan struct{}, 1),
 		}
 		n.dirty.sent[r.off] = e
 		n.sending++
@@ -63,7 +62,7 @@ func (n *inode) sendEarlyLocked() {
 
 func (n *inode) sendEarly(ctx context.Context, e *early, data []byte) {
 	var err error
-	discard := func() {
+	discard := func() { // unless a flush has claimed it
 		if e.claimed.CompareAndSwap(false, true) {
 			n.fs.cfg.Service.DiscardBlocks(context.WithoutCancel(ctx), []file.Location{e.where})
 		}
@@ -81,12 +80,10 @@ func (n *inode) sendEarly(ctx context.Context, e *early, data []byte) {
 		return
 	}
 	select {
-	case <-e.taken:
-	case <-e.useless:
-		discard()
+	case <-e.decided:
 	case <-ctx.Done():
-		discard()
 	}
+	discard()
 }
 
 // writeBlock stores a block of flushing, unless that has been done early; if durable, on disk. The caller has the turn.
@@ -116,7 +113,7 @@ func (e *early) claim(ctx context.Context) bool {
 	if time.Since(e.began) > dc.OpTimeout || !e.claimed.CompareAndSwap(false, true) {
 		return false
 	}
-	close(e.taken)
+	chans.Wake(e.decided)
 	return true
 }
 
