@@ -121,7 +121,7 @@ func (f *FS) write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint3
 func (h *handle) buffer(ctx context.Context, in *fuse.WriteIn, data []byte, route pagecache.Route, applied bool) error {
 	who, _ := dc.PrincipalOf(ctx)
 	// Each request carries the descriptor's flags as they are now, after fcntl(2) and with RWF_DSYNC and RWF_SYNC.
-	n, at := h.inode, placement{int64(in.Offset), in.Flags&unix.O_APPEND != 0, applied}
+	n, at := h.inode, placement{off: int64(in.Offset), appending: in.Flags&unix.O_APPEND != 0, applied: applied}
 	var sums []twins.SumChange
 	err := n.writeFrom(ctx, who, h, at, func() ([]byte, error) {
 		if route == pagecache.Through {

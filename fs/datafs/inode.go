@@ -41,7 +41,8 @@ type inode struct {
 	readers readers
 	pages   pagecache.File[*FS]
 
-	taking sync.Mutex // held from the preparation of a write until it is buffered
+	taking   sync.Mutex // held from the preparation of a write until it is buffered
+	doubting sync.Mutex // held by doubtPages, so that an older answer does not replace a newer one
 
 	inodeClaims
 	inodeWriters
@@ -207,8 +208,25 @@ func (n *inode) sawLocked(a file.Attr) file.Attr {
 	return a
 }
 
+// latestLocked gives a, unless a later version has been heard of.
+func (n *inode) latestLocked(a file.Attr) file.Attr {
+	if a.Version < n.last.Version {
+		return n.last
+	}
+	return a
+}
+
 // settled does as saw. While a tail is being published it cannot be told whether attributes count it: then it waits, and asks again.
 func (n *inode) settled(ctx context.Context, a file.Attr) (file.Attr, error) {
+	n.mu.Lock()
+	latest := n.latestLocked(a)
+	doubtfulSize := n.writtenEndLocked() > latest.Size && n.mayBeOvertakenLocked(latest)
+	n.mu.Unlock()
+	if doubtfulSize {
+		if err := n.dropOvertaken(ctx, latest); err != nil {
+			return a, err
+		}
+	}
 	for {
 		n.mu.Lock()
 		if len(n.flushingTail) == 0 {

@@ -12,6 +12,10 @@ type placement struct {
 	off       int64
 	appending bool
 	applied   bool // the writer's kernel applies it to its own pages
+
+	// Whole pages also hold bytes that nobody has stored. Without the claim, those are right only in this version.
+	pages   bool
+	version uint64
 }
 
 // write takes p, which is copied. An append goes to the end of the file, wherever that is when it is published.
@@ -44,6 +48,9 @@ func (n *inode) writeFrom(
 		err = n.underClaim(ctx, func(buffer uint64) error {
 			n.taking.Lock()
 			defer n.taking.Unlock()
+			if at.pages {
+				at.version = n.attr().Version
+			}
 			p, err := prepare()
 			taken = err == nil && (len(p) == 0 || n.take(who, h, fence, buffer, at, p))
 			return err
@@ -53,6 +60,9 @@ func (n *inode) writeFrom(
 		}
 		if taken {
 			break
+		}
+		if at.pages && n.attr().Version != at.version {
+			continue
 		}
 		if err := n.checkDiskWriter(fence); err != nil {
 			return err
@@ -81,13 +91,17 @@ func (n *inode) makeRoom(ctx context.Context, waited *bool) error {
 	return n.publish(ctx)
 }
 
-// take buffers p, or says no: something must be published first, h has become stale, or the grant buffer is over.
+// take buffers p, or says no: something must be published first, h has become stale, the grant buffer is over, or p
+// must be prepared again.
 func (n *inode) take(
 	who dc.Principal, h *handle, fence dc.Fence, buffer uint64, at placement, p []byte,
 ) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if now, ok := n.mayBufferLocked(); !ok || now != buffer || n.lost[fence] != nil {
+		return false
+	}
+	if at.pages && n.order.unclaimed && n.last.Version != at.version {
 		return false
 	}
 	if h.losses != n.losses || n.counted > 0 && (n.counted+int64(len(p)) > maxInodeDirty || n.fence != fence) {

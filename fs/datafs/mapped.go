@@ -15,7 +15,12 @@ func (h *handle) writeBack(ctx context.Context, off int64, data []byte) error {
 	who, _ := dc.PrincipalOf(ctx)
 	n, p := h.inode, h.pages
 	var conflict error // of some page; the others are written
-	err := n.writeFrom(ctx, who, h, placement{off: off, applied: true}, func() (merged []byte, err error) {
+	err := n.writeFrom(ctx, who, h, placement{off: off, applied: true, pages: true}, func() (merged []byte, err error) {
+		if !n.ordered() { // they are buffered without the claim, so no grant has checked them
+			if err := n.doubtPages(ctx, n.attr()); err != nil {
+				return nil, err
+			}
+		}
 		merged, conflict, err = n.mergePages(ctx, p, off, data)
 		return merged, err
 	})
@@ -59,10 +64,13 @@ func (n *inode) mergePages(ctx context.Context, p *connPages, off int64, data []
 	return merged[:size], conflict, nil
 }
 
-// doubtPages follows a new grant of file.ClaimBuffer, under which the file is a. If the last one has ended without a
-// recall, pages without twins must not be written back over what others have changed since.
+// doubtPages is called when the file is a, and the last grant of file.ClaimBuffer may have ended without a recall.
+// Pages without twins must then not be written back over what others have changed since.
 func (n *inode) doubtPages(ctx context.Context, a file.Attr) error {
+	n.doubting.Lock()
+	defer n.doubting.Unlock()
 	n.mu.Lock()
+	a = n.latestLocked(a)
 	own := n.order.sentCtime != 0 && a.Ctime == n.order.sentCtime // a commit whose answer was lost
 	n.mu.Unlock()
 	for _, p := range n.pages.Conns() {

@@ -83,6 +83,37 @@ func (n *inode) claimBuffer(ctx context.Context, also file.Claim) error {
 		return err
 	}
 	defer n.end()
+	return n.adoptOrDrop(ctx)
+}
+
+// dropOvertaken comes before unpublished writes are shown over the version a. Those that another node has overtaken are
+// dropped first, since they would hide its change. That needs no claim.
+func (n *inode) dropOvertaken(ctx context.Context, a file.Attr) error {
+	if err := n.begin(ctx); err != nil {
+		return err
+	}
+	defer n.end()
+	n.mu.Lock()
+	unchecked := n.mayBeOvertakenLocked(a)
+	n.mu.Unlock()
+	if !unchecked { // the last holder of the turn has seen to it
+		return nil
+	}
+	ctx, _ = n.asUser(ctx) // a caller of stat may not be allowed to read the file
+	return n.adoptOrDrop(ctx)
+}
+
+// mayBeOvertakenLocked tells whether a has changes that the unpublished writes have not been checked against.
+func (n *inode) mayBeOvertakenLocked(a file.Attr) bool {
+	base := n.order.baseAttr.Revision()
+	return n.writtenEndLocked() > 0 && a.Version > base.Version && !base.SameBytes(a.Revision()) && !n.orderedLocked()
+}
+
+// writtenEndLocked is the end of the unpublished writes other than appends, or 0.
+func (n *inode) writtenEndLocked() int64 { return max(n.dirty.end(), n.flushing.end()) }
+
+// adoptOrDrop is adopt for a caller whom a loss does not concern. The caller has the turn.
+func (n *inode) adoptOrDrop(ctx context.Context) error {
 	overtaken, err := n.adopt(ctx)
 	if overtaken {
 		_ = n.failed(ctx, err) // it is kept for the writers of the data
@@ -95,6 +126,10 @@ func (n *inode) claimBuffer(ctx context.Context, also file.Claim) error {
 func (n *inode) ordered() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	return n.orderedLocked()
+}
+
+func (n *inode) orderedLocked() bool {
 	_, buffer, ok := n.claimed()
 	return !ok || buffer != 0 && buffer == n.order.buffer
 }
@@ -158,8 +193,8 @@ func (n *inode) beforeCommit(ctx context.Context, ctime int64) (file.Revision, e
 	return checked.Revision(), nil
 }
 
-// adopt brings what is known of the file up to date after a grant of file.ClaimBuffer. overtaken tells that another
-// node has changed bytes for which this one holds older writes; err then says so. The caller has the turn.
+// adopt brings what is known of the file up to date after file.ClaimBuffer was granted or lost. overtaken tells that
+// another node has changed bytes for which this one holds older writes; err then says so. The caller has the turn.
 func (n *inode) adopt(ctx context.Context) (overtaken bool, err error) {
 	_, buffer, _ := n.claimed()
 	c, _ := n.known()
@@ -188,7 +223,8 @@ func (n *inode) adopt(ctx context.Context) (overtaken bool, err error) {
 				"the file since",
 			n.counted)
 	}
-	n.order = writeOrder{buffer: buffer, baseAttr: a, baseContent: c, sentCtime: n.order.sentCtime}
+	n.order.buffer, n.order.unclaimed = buffer, n.order.unclaimed && buffer == 0
+	n.order.baseAttr, n.order.baseContent = a, c
 	return false, nil
 }
 

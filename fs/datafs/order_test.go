@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -207,6 +208,76 @@ func TestADelayedCommitUndoesNothing(t *testing.T) { // not parallel: a fork's c
 			wantContent(t, b, tt.want)
 		})
 	}
+}
+
+// The node hears of the other's change before it has its claim back, and so before it has dropped what that overtook.
+func TestOvertakenWritesHideNoLaterChange(t *testing.T) { // not parallel: a fork's close would publish
+	c := datatest.New(t, 3)
+	service := &refusedClaims{Data: c.Client(2)}
+	a, b := mountOf(t, service, 2), mount(t, c, 1)
+	files := []struct {
+		name     string
+		change   func(fd int) error
+		want     string
+		wantSync error
+	}{
+		{"/same", func(fd int) error { return pwrite(fd, "B", 3) }, "...B..", unix.ESTALE},
+		{"/other", func(fd int) error { return pwrite(fd, "B", 0) }, "B.aa..", nil},
+		{"/cut", func(fd int) error { return unix.Ftruncate(fd, 1) }, ".", unix.ESTALE},
+	}
+	var writers, readers []int
+	for _, f := range files {
+		write(t, b+f.name, "......")
+		writers, readers = append(writers, open(t, a+f.name, unix.O_WRONLY, 0)), append(readers, open(t, a+f.name, 0, 0))
+	}
+	for _, fd := range writers {
+		check(t, pwrite(fd, "aa", 2))
+	}
+	service.refusal.Store(dc.Errorf(dc.Unavailable, "claim", "", "no answer"))
+	c.Deafen(2, true)
+	defer c.Deafen(2, false)
+	for _, f := range files {
+		fd := open(t, b+f.name, unix.O_WRONLY, 0)
+		check(t, errors.Join(f.change(fd), unix.Fsync(fd)))
+	}
+	c.Deafen(2, false)
+	for i, f := range files {
+		var st unix.Stat_t
+		check(t, unix.Fstat(readers[i], &st))
+		got := make([]byte, 16)
+		n, err := unix.Pread(readers[i], got, 0)
+		check(t, err)
+		if string(got[:n]) != f.want || st.Size != int64(len(f.want)) {
+			t.Errorf("%s has the size %d and the content %q, want %q", f.name, st.Size, got[:n], f.want)
+		}
+	}
+	service.refusal.Store(nil)
+	for i, f := range files {
+		wantErr(t, unix.Fsync(writers[i]), f.wantSync)
+		wantContent(t, b+f.name, f.want)
+	}
+}
+
+// The node hears of the other's change, and then has to buffer a page without the claim.
+func TestAPageThatIsBufferedWithoutAClaimUndoesNothing(t *testing.T) { // not parallel, likewise
+	c := datatest.New(t, 3)
+	service := &refusedClaims{Data: c.Client(2)}
+	a, b := mountOf(t, service, 2)+"/f", mount(t, c, 1)+"/f"
+	write(t, a, "...")
+	store := child(t, storePath+"="+a)
+	store("0")
+	service.refusal.Store(dc.Errorf(dc.Unavailable, "claim", "", "no answer"))
+	c.Deafen(2, true)
+	defer c.Deafen(2, false)
+	writeAt(t, b, "B", 1)
+	c.Deafen(2, false)
+	_, _ = os.ReadFile(a) // the kernel writes the page back, and may report the refusal here too
+	wantContent(t, a, ".B.")
+	service.refusal.Store(nil)
+	if answer := store("sync"); strings.Contains(answer, "<nil>") {
+		t.Errorf("the mapping process says %q, want an error", answer)
+	}
+	wantContent(t, b, ".B.")
 }
 
 func syncAt(t *testing.T, fd int, text string, off int64) {

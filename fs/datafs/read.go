@@ -28,10 +28,18 @@ func (v *view) size() int64 { return max(v.content.Attr.Size, v.localTo) + int64
 
 // look takes a view for reading [off, end).
 func (n *inode) look(ctx context.Context, off, end int64) (*view, error) {
-	for {
+	for checked := uint64(0); ; {
 		n.mu.Lock()
 		if c := n.content; c != nil && c.From <= off && off < c.To {
-			v := &view{content: c, localTo: max(n.dirty.end(), n.flushing.end())}
+			if c.Attr.Version > checked && n.mayBeOvertakenLocked(c.Attr) {
+				n.mu.Unlock()
+				if err := n.dropOvertaken(ctx, c.Attr); err != nil {
+					return nil, err
+				}
+				checked = c.Attr.Version
+				continue
+			}
+			v := &view{content: c, localTo: n.writtenEndLocked()}
 			v.local = []buffer{n.flushing.cut(off, end), n.dirty.cut(off, end)}
 			v.tail = append(append(v.tail, n.flushingTail...), n.tail...)
 			if n.refusesLocked(n.fence) {
