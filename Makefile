@@ -21,7 +21,7 @@ TIMES := $(or $(DC_TIMES),$(CURDIR)/bin/test/times.json)
 PART = '$(TIMED)' '$(TIMES)' $@ $(TEST) -json
 # For the parts with many daemons. Tests that run in one process gain nothing from it.
 BUSY_PART = tests/tools/batch $(PART)
-VERSION ?= 0.14.0
+VERSION ?= 0.15.0
 COMMIT ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
 LDFLAGS := -s -w -X missingos/srv/node.Version=$(VERSION) -X missingos/srv/node.Commit=$(COMMIT)
 LDFLAGS += -X missingos/ctl.version=$(VERSION) -X missingos/ctl.commit=$(COMMIT)
@@ -47,8 +47,8 @@ DELAY := $(if $(RTT),$(GO) run ./tests/bench/delay $(RTT))
 TOOL := $(GO) tool -modfile=tests/tools/go.mod
 APICHECK := $(GO) -C tests/tools run ./apicheck
 # The release that `make api-baseline`, `make compat-fixture` and `make restart-fixture` record.
-RELEASE ?= 0.13
-RELEASE_COMMIT ?= ca9196b7
+RELEASE ?= 0.14
+RELEASE_COMMIT ?= afd61112
 SOURCES := cmd consensus ctl fs scheduler srv storage tests
 # Packages where goroutines meet: their tests also run under the race detector. The slowest come first.
 RACE := ./fs/... ./scheduler/... ./storage/... ./consensus/... ./srv/... ./cmd/dc-ssh/...

@@ -8,6 +8,7 @@ const (
 	Format012 Format = 12 + iota
 	Format013
 	Format014
+	Format015
 )
 
 // Version is the release that has added f.

@@ -46,6 +46,7 @@ var (
 	at012 = formatState{"0.12.0\n", true, 1}
 	at013 = formatState{"0.13.0\n", true, 2}
 	at014 = formatState{"0.14.0\n", true, 3}
+	at015 = formatState{"0.15.0\n", true, 4}
 )
 
 func (f *format) state() formatState {
@@ -121,10 +122,15 @@ func TestAPreparedNodeFollowsTheOutcome(t *testing.T) {
 		answer("the answer about an earlier attempt", outcome{format: "0.12.0"}, prepared)
 		answer("finalized", outcome{format: "0.13.0"}, at013)
 
-		prepare(dc.FormatVersion)
+		prepare(dc.Format014.Version())
 		restart()
 		answer("no quorum", outcome{err: dc.Unavailable}, formatState{"0.14.0-prepared-from-0.13.0\n", true, 2})
 		answer("finalized", outcome{format: "0.14.0"}, at014)
+
+		prepare(dc.FormatVersion)
+		restart()
+		answer("no quorum", outcome{err: dc.Unavailable}, formatState{"0.15.0-prepared-from-0.14.0\n", true, 3})
+		answer("finalized", outcome{format: "0.15.0"}, at015)
 	})
 }
 
@@ -134,7 +140,10 @@ func TestTheGatesStayOpenWhateverTheMapSays(t *testing.T) {
 	for i, step := range []struct {
 		format string
 		want   formatState
-	}{{"", at011}, {"0.12.0", at012}, {"", at012}, {"0.13.0", at013}, {"0.12.0", at013}, {"0.14.0", at014}} {
+	}{
+		{"", at011}, {"0.12.0", at012}, {"", at012}, {"0.13.0", at013}, {"0.12.0", at013}, {"0.14.0", at014},
+		{"0.15.0", at015},
+	} {
 		groups := []*dcpb.MetaMapGroup{{Id: uint64(dc.MetaGroup), Format: step.format}}
 		f.directory.apply(&dcpb.MetaWatchReply{Reset_: true, Map: &dcpb.MetaMap{Version: uint64(i + 1), Groups: groups}})
 		if got := f.state(); got != step.want {
@@ -145,7 +154,7 @@ func TestTheGatesStayOpenWhateverTheMapSays(t *testing.T) {
 			t.Fatalf("the start after map %d: got %+v, want %+v", i, got, step.want)
 		}
 	}
-	for _, text := range []string{"0.15.0\n", "0.15.0-prepared-from-0.14.0\n"} {
+	for _, text := range []string{"0.16.0\n", "0.16.0-prepared-from-0.15.0\n"} {
 		if err := os.WriteFile(filepath.Join(dir, formatFile), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
