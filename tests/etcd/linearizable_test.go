@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"math"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -16,6 +15,8 @@ import (
 	"github.com/anishathalye/porcupine"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"missingos/tests/internal/order"
 )
 
 // A change reads a key, or gives it a value that no other has; "" deletes it. With a condition it does so only if the
@@ -132,7 +133,7 @@ func (r *recorder) work(ctx context.Context, id int, cl *clientv3.Client) {
 		case err != nil && !c.writes:
 			continue
 		case err != nil:
-			op.Return = math.MaxInt64
+			op.Return = order.Never
 			if r.unknown.Add(1)%unknownPerRound == 0 {
 				r.round.Add(1)
 			}
@@ -178,7 +179,7 @@ func TestHistoriesAreLinearizableWhileLeadersAreKilled(t *testing.T) {
 	r.awaitProgress()
 	cancel()
 	clients.Wait()
-	if result := porcupine.CheckOperationsTimeout(registers, r.history, timeout); result != porcupine.Ok {
-		t.Errorf("the history of %d operations is %s", len(r.history), result)
+	if err := order.Check(registers, r.history); err != nil {
+		t.Errorf("%d operations: %v", len(r.history), err)
 	}
 }

@@ -2,6 +2,7 @@ package linear
 
 import (
 	"cmp"
+	"errors"
 	"slices"
 	"sort"
 	"sync"
@@ -62,51 +63,32 @@ func (h *History) Check(t *testing.T, model porcupine.Model, atLeast int) {
 	if h.unknown > len(h.ops)/10 {
 		t.Errorf("%d of %d outcomes are unknown: that is not what the faults explain; some causes: %v", h.unknown, len(h.ops), h.causes)
 	}
-	if h.unknown > 0 && findOrder(t, model, h.ops) {
-		return
+	err := order.Check(model, h.ops)
+	if err != nil {
+		t.Error(err)
 	}
-	result, info := porcupine.CheckOperationsVerbose(model, h.ops, checkTimeout)
-	if result == porcupine.Ok {
-		return
+	if errors.Is(err, order.ErrViolation) {
+		h.showViolationLocked(t, model)
 	}
-	if result == porcupine.Unknown {
-		t.Errorf("the history could not be decided in %v", checkTimeout)
-		return
-	}
+}
+
+// showViolationLocked draws the history, and logs the operations around each answer that cannot be explained.
+func (h *History) showViolationLocked(t *testing.T, model porcupine.Model) {
+	t.Helper()
+	_, info := porcupine.CheckOperationsVerbose(model, h.ops, showTimeout)
 	if f, err := visualization(); err == nil {
 		defer f.Close()
 		if err := porcupine.Visualize(model, info, f); err == nil {
 			t.Logf("the history is drawn in %s", f.Name())
 		}
 	}
-	t.Error("the history is not linearizable: some answer cannot be explained by any order of the operations")
 	for _, part := range model.Partition(h.ops) {
-		if porcupine.CheckOperationsTimeout(model, part, checkTimeout) == porcupine.Illegal {
-			for _, o := range evidence(model, part) {
+		if porcupine.CheckOperationsTimeout(model, part, showTimeout) == porcupine.Illegal {
+			for _, o := range nearViolation(model, part) {
 				t.Logf("client %2d  %12v .. %12v  %s", o.ClientId, at(o.Call), at(o.Return), model.DescribeOperation(o.Input, o.Output))
 			}
 		}
 	}
-}
-
-// findOrder tells whether each partition was shown to be linearizable. Porcupine alone may not decide that with twenty
-// unknown outcomes, but it gives a second verdict on the other histories, and draws them.
-func findOrder(t *testing.T, model porcupine.Model, ops []porcupine.Operation) bool {
-	t.Helper()
-	const maxSteps = 10_000_000
-	for _, part := range model.Partition(ops) {
-		result, o := order.Find(model, part, maxSteps)
-		if result == porcupine.Ok {
-			continue
-		}
-		t.Logf("no order was found that explains client %d, %v .. %v: %s",
-			o.ClientId, at(o.Call), at(o.Return), model.DescribeOperation(o.Input, o.Output))
-		if result == porcupine.Illegal {
-			t.Error("the history is not linearizable: there is no such order")
-		}
-		return false
-	}
-	return true
 }
 
 func at(ns int64) string {
@@ -116,8 +98,8 @@ func at(ns int64) string {
 	return time.Duration(ns).Round(10 * time.Microsecond).String()
 }
 
-// evidence gives the operations just before, and with, the first answer that cannot be explained.
-func evidence(model porcupine.Model, ops []porcupine.Operation) []porcupine.Operation {
+// nearViolation gives the operations just before, and with, the first answer that cannot be explained.
+func nearViolation(model porcupine.Model, ops []porcupine.Operation) []porcupine.Operation {
 	ops = slices.SortedFunc(slices.Values(ops), func(a, b porcupine.Operation) int { return cmp.Compare(a.Return, b.Return) })
 	// What had been answered by the n-th answer; all else was under way, or not begun, and may have done anything.
 	known := func(n int) []porcupine.Operation {
@@ -131,12 +113,13 @@ func evidence(model porcupine.Model, ops []porcupine.Operation) []porcupine.Oper
 		return out
 	}
 	n := sort.Search(len(ops), func(n int) bool {
-		return porcupine.CheckOperationsTimeout(model, known(n), checkTimeout) == porcupine.Illegal
+		return porcupine.CheckOperationsTimeout(model, known(n), showTimeout) == porcupine.Illegal
 	})
 	return known(n)[max(0, n-15):]
 }
 
-const checkTimeout = time.Minute
+// showTimeout bounds each search that only serves to show a violation.
+const showTimeout = time.Minute
 
 // answered returns the number of operations whose outcome is known.
 func (h *History) answered() int {

@@ -13,6 +13,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/storage/command"
+	"missingos/tests/internal/order"
 )
 
 const (
@@ -104,7 +105,7 @@ func (c *client) write(name string, value int) {
 	_, err := c.mutate(fmt.Sprintf("set %s %d", name, value))
 	ret := now()
 	if err != nil {
-		ret = 1 << 62 // it may still take effect
+		ret = order.Never // it may still take effect
 	}
 	c.record(action{register: name, value: value}, 0, call, ret)
 }
@@ -226,11 +227,8 @@ var registerModel = porcupine.Model{
 }
 
 func (h *history) checkRegisters() error {
-	switch porcupine.CheckOperationsTimeout(registerModel, h.ops, 20*time.Second) {
-	case porcupine.Ok:
-		return nil
-	case porcupine.Unknown:
-		return errors.New("the registers' history is too long to check")
+	if err := order.Check(registerModel, h.ops); err != nil {
+		return fmt.Errorf("registers: %w", err)
 	}
-	return errors.New("the registers' history is not linearizable")
+	return nil
 }

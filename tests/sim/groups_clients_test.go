@@ -16,10 +16,11 @@ import (
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/lock"
+	"missingos/tests/internal/order"
 )
 
 // neverReturned is the return time of an operation whose outcome is unknown.
-const neverReturned = 1 << 62
+const neverReturned = order.Never
 
 // A groupHistory is what the clients of one group saw. The history's mu guards all of it.
 type groupHistory struct {

@@ -2,11 +2,14 @@ package sim
 
 import (
 	"context"
+	"errors"
 	"os"
 	"strconv"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"missingos/tests/internal/order"
 )
 
 const (
@@ -104,7 +107,7 @@ func TestTheSimulationBites(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			for seed := uint64(1); seed <= 2*shortSchedules; seed++ {
-				if err := simulate(t, seed, gust, c.mut, c.kinds); err != nil {
+				if err := simulate(t, seed, gust, c.mut, c.kinds); err != nil && !errors.Is(err, order.ErrUndecided) {
 					t.Logf("seed %d: %v", seed, err)
 					return
 				}
