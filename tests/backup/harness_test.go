@@ -13,6 +13,7 @@ import (
 
 	"missingos/tests/internal/admit"
 	"missingos/tests/internal/binaries"
+	"missingos/tests/internal/evidence"
 )
 
 // stepTimeout bounds each command and each wait.
@@ -105,7 +106,9 @@ func upWith(t *testing.T, count int) (nodes []node, lose func()) {
 		nodes = append(nodes, node{t, filepath.Join(dir, name), filepath.Join(dir, name, "dc")})
 	}
 	all := node{t, dir, nodes[0].mount}
+	evidence.Watch(t, dir) // for a failure to stop
 	t.Cleanup(func() { all.sh("dcctl local down") })
+	evidence.Watch(t)
 	all.sh(fmt.Sprint("dcctl local up --nodes ", count))
 	return nodes, func() {
 		all.sh(fmt.Sprintf("for n in {1..%d}; do dcctl local kill $n; done; dcctl local down", count))
@@ -151,6 +154,9 @@ func (n node) start(flags ...string) (stop func(os.Signal)) {
 		n.t.Fatal(err)
 	}
 	stop = func(s os.Signal) {
+		if n.t.Failed() { // a deferred call comes before the cleanups
+			evidence.Keep(n.t)
+		}
 		if cmd.ProcessState == nil {
 			_ = cmd.Process.Signal(s)
 			_ = cmd.Wait()
@@ -162,5 +168,6 @@ func (n node) start(flags ...string) (stop func(os.Signal)) {
 			n.t.Logf("the end of the log of %s:\n%s", n.dir, n.sh("tail -n 30 "+log.Name()))
 		}
 	})
+	evidence.Watch(n.t, filepath.Dir(n.dir))
 	return stop
 }

@@ -1,12 +1,14 @@
 package chaos
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"os"
 	"strconv"
 	"sync"
 	"testing"
 
+	"missingos/tests/internal/evidence"
 	"missingos/tests/internal/localcluster"
 )
 
@@ -51,5 +53,6 @@ func chooseSeed(t *testing.T) {
 		must(t, err)
 	}
 	t.Logf("DC_CHAOS_SEED=%d", seed)
+	evidence.Seed(t, fmt.Sprint("DC_CHAOS_SEED=", seed))
 	random = rand.New(&lockedSource{source: rand.NewPCG(seed, 2)})
 }

@@ -21,6 +21,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/testing/protocmp"
 
+	"missingos/tests/internal/evidence"
 	"missingos/tests/need"
 )
 
@@ -287,6 +288,7 @@ func TestRandomHistoriesGiveEtcdsAnswers(t *testing.T) {
 		seed, steps = rand.Uint64(), 50_000
 	}
 	t.Log("seed", seed)
+	evidence.Seed(t, fmt.Sprint(seed))
 	reference, ours := startReference(t), connect(t, start(t).endpoints...)
 	c := &comparison{
 		Rand: rand.New(rand.NewPCG(seed, 0)), t: t, real: reference.ActiveConnection(), ours: ours.ActiveConnection(),

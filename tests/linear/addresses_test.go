@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"missingos/srv/dcpb"
+	"missingos/tests/internal/evidence"
 	"missingos/tests/need"
 )
 
@@ -80,6 +81,7 @@ func (l lab) run(node int, args string) (stop func()) {
 		_ = daemon.Wait()
 	}
 	l.t.Cleanup(stop)
+	evidence.Watch(l.t)
 	return stop
 }
 

@@ -15,6 +15,7 @@ import (
 
 	"missingos/srv/dcpb"
 	"missingos/tests/internal/binaries"
+	"missingos/tests/internal/evidence"
 	"missingos/tests/internal/localcluster"
 	"missingos/tests/internal/netns"
 	"missingos/tests/need"
@@ -67,6 +68,7 @@ func newSite(t *testing.T) *site {
 	if err := binaries.Install(dir, binaries.Real); err != nil {
 		t.Fatal(err)
 	}
+	evidence.Watch(t, dir)
 	return &site{t: t, dir: dir, nets: netns.Bridge(t, 3)}
 }
 
@@ -98,6 +100,7 @@ func (s *site) startNode(node int) {
 		_ = daemon.Wait()
 		_ = syscall.Unmount(s.path(node, "dc"), syscall.MNT_DETACH) // if it was killed
 	})
+	evidence.Watch(s.t)
 	await(s.t, "the mount", func() bool { _, err := os.Stat(s.path(node, "dc", ".dc")); return err == nil })
 }
 

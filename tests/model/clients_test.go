@@ -85,7 +85,7 @@ type world struct {
 func runClients(t *testing.T) {
 	syscall.Umask(0)
 	dir := os.Getenv(clientsEnv)
-	file, err := os.Create(filepath.Join(dir, "history"))
+	file, err := os.Create(filepath.Join(dir, "history.log"))
 	must(t, err)
 	w := &world{t: t, mounts: &mounts{dir: dir}, file: file, history: map[string][]string{}}
 	var workloads []workload

@@ -21,6 +21,7 @@ import (
 	"missingos/srv/dcpb"
 	"missingos/tests/internal/binaries"
 	"missingos/tests/internal/daemons"
+	"missingos/tests/internal/evidence"
 )
 
 func TestModel(t *testing.T) {
@@ -85,6 +86,7 @@ type operator struct {
 // run tests the programs in bin, or builds them if that is empty.
 func run(t *testing.T, p plan, bin string) {
 	t.Log(p)
+	evidence.Seed(t, fmt.Sprint("DC_MODEL_SEED=", p.seed))
 	cfg := p.cluster()
 	cfg.Bin = bin
 	o := &operator{Cluster: cfg.Start(t), plan: p, random: rand.New(rand.NewPCG(p.seed, 1))}
@@ -241,7 +243,7 @@ func (o *operator) checkLogs() {
 
 // startClients starts the process of the clients. It ends the test if they fail or hang.
 func startClients(t *testing.T, dir string) (tell func(event)) {
-	output, err := os.Create(filepath.Join(dir, "clients"))
+	output, err := os.Create(filepath.Join(dir, "clients.log"))
 	must(t, err)
 	defer output.Close()
 	answers, answering, err := os.Pipe()
@@ -260,9 +262,13 @@ func startClients(t *testing.T, dir string) (tell func(event)) {
 		printed, _ := os.ReadFile(output.Name())
 		t.Logf("the clients:\n%s", printed)
 	})
+	evidence.Watch(t)
 	return func(e event) {
 		_ = json.NewEncoder(events).Encode(e) // if they have ended, there is no answer
-		hung := time.AfterFunc(3*daemons.WaitTimeout, func() { _ = cmd.Process.Signal(syscall.SIGQUIT) })
+		hung := time.AfterFunc(3*daemons.WaitTimeout, func() {
+			evidence.Keep(t)
+			_ = cmd.Process.Signal(syscall.SIGQUIT)
+		})
 		defer hung.Stop()
 		must(t, answers.SetReadDeadline(time.Now().Add(4*daemons.WaitTimeout)))
 		if _, err := answers.Read(make([]byte, 1)); err != nil {

@@ -21,6 +21,7 @@ import (
 
 	"missingos/tests/internal/admit"
 	"missingos/tests/internal/binaries"
+	"missingos/tests/internal/evidence"
 	"missingos/tests/internal/images"
 	"missingos/tests/internal/localcluster"
 )
@@ -59,7 +60,7 @@ func TestMain(m *testing.M) {
 		os.Exit(2)
 	}
 	status := m.Run()
-	sweep(runDir)
+	sweep(runDir, func() {})
 	os.Exit(status)
 }
 
@@ -182,12 +183,14 @@ func (p place) newCluster(t *testing.T, scale binaries.Scale, expected time.Dura
 	t.Cleanup(slots.release)
 	admit.Cluster(t, filepath.Dir(c.Dir))
 	begin := time.Now()
+	evidence.Watch(t, filepath.Dir(c.Dir))
 	t.Cleanup(func() {
-		if err := c.down(); err != nil {
+		if err := c.down(func() { evidence.Keep(t) }); err != nil {
 			t.Error(err)
 		}
 		t.Logf("took %v without the wait for a slot", time.Since(begin).Round(100*time.Millisecond))
 	})
+	evidence.Watch(t)
 	if err := os.MkdirAll(filepath.Dir(c.Dir), 0o755); err != nil {
 		t.Fatal(err)
 	}
@@ -235,15 +238,17 @@ func (c *cluster) resume() {
 // (autogroups, see sched(7)), so it does not queue behind the compilers and tests that run beside this package.
 func newSession() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setsid: true} }
 
-// down stops the daemons and makes sure that nothing is left of them.
-func (c *cluster) down() error {
+// down stops the daemons and makes sure that nothing is left of them. If that fails, it calls failed while the logs
+// still exist.
+func (c *cluster) down(failed func()) error {
 	var err error
 	if exists(filepath.Join(c.Dir, "cluster.json")) {
 		if out, failure := c.Dcctl("local", "down"); failure != nil {
 			err = fmt.Errorf("dcctl local down: %w\n%s", failure, out)
+			failed()
 		}
 	}
-	if left := sweep(filepath.Dir(c.Dir)); len(left) > 0 {
+	if left := sweep(filepath.Dir(c.Dir), failed); len(left) > 0 {
 		err = errors.Join(err, fmt.Errorf("left over after `dcctl local down`: %s", strings.Join(left, ", ")))
 	}
 	return err
@@ -257,7 +262,7 @@ func clearAway() {
 		if err != nil || exists(fmt.Sprintf("/proc/%d", pid)) {
 			continue
 		}
-		sweep(dir)
+		sweep(dir, func() {})
 	}
 }
 
@@ -266,8 +271,9 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// sweep kills the daemons that run on a directory, detaches the mounts below it and removes it. It tells what it found.
-func sweep(dir string) (found []string) {
+// sweep kills the daemons that run on a directory, detaches the mounts below it and removes it. It tells what it found,
+// and calls before ahead of each kill and detachment.
+func sweep(dir string, before func()) (found []string) {
 	procs, _ := filepath.Glob("/proc/[0-9]*/cmdline")
 	for _, file := range procs {
 		cmdline, err := os.ReadFile(file)
@@ -277,6 +283,7 @@ func sweep(dir string) (found []string) {
 		}
 		pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(file)))
 		found = append(found, fmt.Sprintf("process %d", pid))
+		before()
 		if p, err := os.FindProcess(pid); err == nil {
 			_ = p.Kill()
 		}
@@ -286,6 +293,7 @@ func sweep(dir string) (found []string) {
 		fields := strings.Fields(line)
 		if len(fields) > 4 && strings.HasPrefix(fields[4], dir+"/") {
 			found = append(found, "mount "+fields[4])
+			before()
 			_ = exec.Command("umount", "-l", fields[4]).Run()
 			_ = exec.Command("fusermount3", "-uz", fields[4]).Run()
 		}

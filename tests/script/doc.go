@@ -11,7 +11,11 @@
 //   - testdata/clusters: no nodes. The sessions start what they need, in directories whose names begin with $DC_DIR.
 //   - testdata/lib: shell functions that several scripts read (`. s3.sh`), and the source of small programs.
 //
-// A script must stop the daemons that it starts itself. Besides the commands of testscript, it has these:
+// A script must stop the daemons that it starts itself. They must log to a file named log or *.log, below $HOME or a
+// directory whose name begins with $DC_DIR. The shell pauses after each step, and the first that fails has those logs
+// and the daemons' goroutines kept (tests/internal/evidence).
+//
+// Besides the commands of testscript, a script has these:
 //
 //	need PROGRAM...  skips the script if a program or an absolute path is missing, or fails it in CI; dc-s3,
 //	                 dc-ingress, dc-ssh and the lockers are built

@@ -16,6 +16,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"missingos/tests/internal/binaries"
+	"missingos/tests/internal/evidence"
 	"missingos/tests/internal/images"
 	"missingos/tests/internal/registry"
 	"missingos/tests/need"
@@ -113,6 +114,7 @@ func followGuide(t *testing.T, c *cluster, page string, env ...string) {
 		text, _, _ = bytes.Cut(text, []byte("\n## "))
 	}
 	dir := t.TempDir()
+	evidence.Watch(t, dir)
 	for _, m := range guideProgram.FindAllStringSubmatch(string(text), -1) {
 		if err := os.WriteFile(filepath.Join(dir, m[2]), []byte(m[1]), 0o644); err != nil {
 			t.Fatal(err)

@@ -2,8 +2,11 @@ package script
 
 import (
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
+
+	"missingos/tests/internal/evidence"
 )
 
 func TestSessions(t *testing.T) {
@@ -29,6 +32,30 @@ func TestSessions(t *testing.T) {
 				t.Error(err)
 			case c.says != "" && (err == nil || !strings.Contains(err.Error(), c.says)):
 				t.Errorf("got %v, want one that says %q", err, c.says)
+			}
+		})
+	}
+}
+
+func TestASessionKeepsTheLogsOfItsFirstFailure(t *testing.T) {
+	const start = "$ echo early > w.log; trap 'rm w.log' EXIT\n$ echo then > w.log; "
+	for _, c := range []struct{ name, text, want string }{
+		{"a step fails", "false\n$ echo late > w.log; false\n", "then\n"},
+		{"the last step fails", "echo wrong\n", "then\n"},
+		{"the shell exits", "exit\n", "then\n"},
+		{"only subshells exit", "(exit 3); echo $?; (false || exit)\n3\n[1]\n", ""},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			home, failures := t.TempDir(), t.TempDir()
+			t.Setenv("DC_FAILURES", failures)
+			evidence.Watch(t, home)
+			err := play(t, home, os.Environ(), start+c.text, func() {})
+			var got []byte
+			if kept, _ := filepath.Glob(failures + "/*/logs/*/w.log"); len(kept) > 0 {
+				got, _ = os.ReadFile(kept[0])
+			}
+			if string(got) != c.want || (err == nil) != (c.want == "") {
+				t.Errorf("kept %q, want %q; the session's error: %v", got, c.want, err)
 			}
 		})
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"missingos/tests/internal/binaries"
+	"missingos/tests/internal/evidence"
 	"missingos/tests/need"
 )
 
@@ -156,6 +157,7 @@ func (r *scriptRun) session(ts *testscript.TestScript, neg bool, args []string) 
 		}
 	}
 	home := ts.MkAbs(".")
+	evidence.Watch(r.t, home)
 	docs, err := filepath.Abs("../../docs")
 	ts.Check(err)
 	env := []string{
@@ -205,5 +207,5 @@ var firstLog = sync.OnceValues(func() (string, error) {
 	c := clusterIn("probe", bin)
 	err = c.Up(1)
 	log, readErr := os.ReadFile(filepath.Join(c.Dir, "n1", "dcd.log"))
-	return string(log), errors.Join(err, readErr, c.down())
+	return string(log), errors.Join(err, readErr, c.down(func() {}))
 })

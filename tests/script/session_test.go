@@ -1,6 +1,7 @@
 package script
 
 import (
+	"bufio"
 	"bytes"
 	"fmt"
 	"os"
@@ -9,9 +10,12 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
+
+	"missingos/tests/internal/evidence"
 )
 
 // sessionTimeout bounds one session; eventually's patience is well below it.
@@ -93,13 +97,15 @@ abort_mounts() {
 xattr() { getfattr --absolute-names --only-values -n "$@"; }
 `
 
-// script is the bash program of a session: each step followed by a line that tells its number and status.
+// script is the bash program of a session: each step followed by a line that tells its number and status, and by a
+// pause.
 func script(steps []step, mark string) string {
 	var b strings.Builder
 	b.WriteString(prelude)
 	for i, s := range steps {
-		fmt.Fprintf(&b, "echo '%s begin %d'; __began=$SECONDS\n%s\n", mark, i, s.command)
+		fmt.Fprintf(&b, "echo '%s begin %d'; __step=%[2]d __began=$SECONDS\n%[3]s\n", mark, i, s.command)
 		fmt.Fprintf(&b, "{ printf '\\n%s end %d %%d\\ntook %%d\\n' $? $((SECONDS - __began)); } 2>/dev/null\n", mark, i)
+		b.WriteString("__pause\n")
 	}
 	return b.String()
 }
@@ -111,12 +117,18 @@ func play(t *testing.T, dir string, env []string, text string, release func()) e
 		return err
 	}
 	mark := fmt.Sprintf("@@%d@@", time.Now().UnixNano())
-	program := filepath.Join(dir, ".session.sh")
-	if err := os.WriteFile(program, []byte(script(steps, mark)), 0o600); err != nil {
+	program, output := filepath.Join(dir, ".session.sh"), filepath.Join(dir, ".session.log")
+	pauses := servePauses(t, func(i int) {
+		printed, _ := os.ReadFile(output) // an error is reported below
+		if difference, _ := steps[i].compare(i, string(printed), mark, false); difference != "" {
+			evidence.Keep(t)
+		}
+	})
+	if err := os.WriteFile(program, []byte(pauses+script(steps, mark)), 0o600); err != nil {
 		return err
 	}
 	// A file, not a pipe: what a session leaves in the background must not hold it up.
-	out, err := os.Create(filepath.Join(dir, ".session.out"))
+	out, err := os.Create(output)
 	if err != nil {
 		return err
 	}
@@ -128,6 +140,7 @@ func play(t *testing.T, dir string, env []string, text string, release func()) e
 		return err
 	}
 	timer := time.AfterFunc(sessionTimeout, func() {
+		evidence.Keep(t)
 		release()
 		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
 	})
@@ -139,7 +152,44 @@ func play(t *testing.T, dir string, env []string, text string, release func()) e
 		return err
 	}
 	logSlowSteps(t, steps, string(printed), mark)
-	return compare(steps, killedNotice.ReplaceAllString(string(printed), ""), mark, hung)
+	if err = compare(steps, string(printed), mark, hung); err != nil {
+		evidence.Keep(t)
+	}
+	return err
+}
+
+// pauseFunctions let the shell report the number of a step, and wait for an answer. It opens the pipes only for that,
+// so its children inherit nothing, and it goes on alone if the test has died. An exit pauses too, before any trap.
+const pauseFunctions = `__test=/proc/%d/fd
+__pause() {
+	[[ $BASHPID = $$ && $__test ]] || return 0
+	echo $__step > $__test/%d && read -r __answer < $__test/%d || __test=
+} 2> /dev/null
+exit() { local __status=$?; __pause; builtin exit "${1-$__status}"; }
+`
+
+// servePauses calls check at each pause of the shell that has the returned functions, until the test ends. So a failure
+// is seen before the next step can stop a daemon or remove a log.
+func servePauses(t *testing.T, check func(step int)) (functions string) {
+	pipe := func() (r, w *os.File) {
+		r, w, err := os.Pipe()
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _, _ = w.Close(), r.Close() })
+		return r, w
+	}
+	var serving sync.WaitGroup
+	t.Cleanup(serving.Wait)
+	reports, reporting := pipe()
+	answers, answering := pipe()
+	serving.Go(func() {
+		for lines := bufio.NewScanner(reports); lines.Scan(); fmt.Fprintln(answering) {
+			step, _ := strconv.Atoi(lines.Text())
+			check(step)
+		}
+	})
+	return fmt.Sprintf(pauseFunctions, os.Getpid(), reporting.Fd(), answers.Fd())
 }
 
 // logSlowSteps shows where a session waits.
@@ -161,30 +211,40 @@ var killedNotice = regexp.MustCompile(`(?m)^\S+: line \d+: +\d+ Killed .*\n`)
 func compare(steps []step, printed, mark string, hung bool) error {
 	var b bytes.Buffer
 	for i, s := range steps {
-		_, rest, begun := strings.Cut(printed, fmt.Sprintf("%s begin %d\n", mark, i))
-		if !begun {
-			fmt.Fprintf(&b, "line %d: $ %s\n  was not reached\n", s.line, s.command)
+		difference, ended := s.compare(i, printed, mark, hung)
+		if b.WriteString(difference); !ended {
 			break
-		}
-		got, rest, ended := strings.Cut(rest, fmt.Sprintf("\n%s end %d ", mark, i))
-		if !ended {
-			why := "ended the session"
-			if hung {
-				why = "hangs: not done when the session's time was up"
-			}
-			fmt.Fprintf(&b, "line %d: $ %s\n  %s\n  got:\n%s\n", s.line, s.command, why, indent(got))
-			break
-		}
-		number, _, _ := strings.Cut(rest, "\n")
-		status, _ := strconv.Atoi(number)
-		if !matches(s.want, lines(got)) || status != s.status {
-			fmt.Fprintf(&b, "line %d: $ %s\n  got (status %d):\n%s\n  want (status %d):\n%s\n", s.line, s.command, status, indent(got), s.status, indent(strings.Join(s.want, "\n")))
 		}
 	}
 	if b.Len() > 0 {
 		return fmt.Errorf("\n%s", b.String())
 	}
 	return nil
+}
+
+// compare says how step number i differs from what is written; nothing if it does not.
+func (s step) compare(i int, printed, mark string, hung bool) (difference string, ended bool) {
+	head := fmt.Sprintf("line %d: $ %s\n", s.line, s.command)
+	_, rest, begun := strings.Cut(printed, fmt.Sprintf("%s begin %d\n", mark, i))
+	if !begun {
+		return head + "  was not reached\n", false
+	}
+	got, rest, ended := strings.Cut(rest, fmt.Sprintf("\n%s end %d ", mark, i))
+	got = killedNotice.ReplaceAllString(got, "")
+	if !ended {
+		why := "ended the session"
+		if hung {
+			why = "hangs: not done when the session's time was up"
+		}
+		return fmt.Sprintf("%s  %s\n  got:\n%s\n", head, why, indent(got)), false
+	}
+	number, _, _ := strings.Cut(rest, "\n")
+	status, _ := strconv.Atoi(number)
+	if matches(s.want, lines(got)) && status == s.status {
+		return "", true
+	}
+	return fmt.Sprintf("%s  got (status %d):\n%s\n  want (status %d):\n%s\n",
+		head, status, indent(got), s.status, indent(strings.Join(s.want, "\n"))), true
 }
 
 func lines(text string) []string {

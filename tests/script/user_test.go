@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"missingos/tests/internal/binaries"
+	"missingos/tests/internal/evidence"
 )
 
 // asNobody runs in a mount namespace of its own, where /dev/fuse has the mode $1. The rest runs as nobody.
@@ -37,7 +38,8 @@ func TestAnOrdinaryUsersLocalClusterWorksOrNamesTheCause(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer os.RemoveAll(dir)
+			t.Cleanup(func() { _ = os.RemoveAll(dir) })
+			evidence.Watch(t, dir)
 			cmd := exec.Command("unshare", "--mount", "sh", "-c",
 				"chmod 755 .; mkdir dev home theirs; chown 65534 home\n"+asNobody, "sh", tt.mode, tt.command, tt.setpriv)
 			cmd.Dir, cmd.Env = dir, []string{"PATH=" + c.Bin + ":/usr/sbin:/usr/bin:/sbin:/bin"}

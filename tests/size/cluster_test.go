@@ -19,6 +19,7 @@ import (
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/tests/internal/binaries"
+	"missingos/tests/internal/evidence"
 	"missingos/tests/internal/netns"
 )
 
@@ -105,6 +106,7 @@ func (c *cluster) add(node int) {
 		c.stop(node, syscall.SIGINT)
 		c.erase(node)
 	})
+	evidence.Watch(c.t, c.dir)
 	c.await("the mount", func() error {
 		_, err := os.ReadDir(c.file(node, ""))
 		return err

@@ -17,6 +17,7 @@ import (
 	"missingos/srv/dc/file"
 	"missingos/tests/internal/binaries"
 	"missingos/tests/internal/daemons"
+	"missingos/tests/internal/evidence"
 )
 
 var faults = []daemons.Fault{
@@ -76,6 +77,7 @@ func survive(t *testing.T, scale binaries.Scale, choose func(*rand.Rand) []*prog
 	seed := setting(t, "DC_SURVIVE_SEED", 1, rand.IntN(1e9))
 	wanted := setting(t, "DC_SURVIVE_FAULTS", 1+len(faults), 30)
 	t.Logf("DC_SURVIVE_SEED=%d", seed)
+	evidence.Seed(t, "DC_SURVIVE_SEED="+strconv.Itoa(seed))
 	r := rand.New(rand.NewPCG(uint64(seed), 0))
 	chosen := regexp.MustCompile(os.Getenv("DC_SURVIVE_PROGRAMS"))
 	programs := slices.DeleteFunc(choose(r), func(p *program) bool { return !chosen.MatchString(p.name) })

@@ -3,6 +3,7 @@ package trips
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -24,6 +25,7 @@ import (
 	"missingos/srv/node"
 	"missingos/srv/tree"
 	"missingos/tests/cluster"
+	"missingos/tests/internal/evidence"
 )
 
 const (
@@ -46,6 +48,7 @@ type world struct {
 func start(t testing.TB, options ...cluster.Option) *world {
 	w := startNodes(t, 3, "n2", options...)
 	t.Cleanup(func() { w.Stop(2) }) // it needs a majority to end its session
+	evidence.Watch(t)
 	return w
 }
 
@@ -56,7 +59,14 @@ func startNodes(t testing.TB, nodes int, counted string, options ...cluster.Opti
 	dir := t.TempDir()
 	check(t, os.Chmod(filepath.Dir(dir), 0o755))
 	w := &world{here: dir + "/here", there: dir + "/there"}
+	log, err := os.Create(dir + "/nodes.log")
+	check(t, err)
+	t.Cleanup(func() { _ = log.Close() })
+	defer evidence.Watch(t, dir) // also if the start fails
 	w.Cluster = cluster.Start(t, nodes, append(options, cluster.Configure(func(cfg *node.Config) {
+		if os.Getenv("DC_TEST_LOG") == "" {
+			cfg.Log = slog.New(slog.NewTextHandler(log, nil))
+		}
 		switch filepath.Base(cfg.Dir) {
 		case counted:
 			cfg.NoMount, cfg.Mount = false, w.here

@@ -23,6 +23,7 @@ import (
 	"missingos/srv/dcpb"
 	"missingos/tests/internal/admit"
 	"missingos/tests/internal/binaries"
+	"missingos/tests/internal/evidence"
 	"missingos/tests/internal/netns"
 	"missingos/tests/need"
 )
@@ -90,6 +91,7 @@ func (cfg Config) Start(t *testing.T) *Cluster {
 		c.must(binaries.Install(c.bin, c.scale))
 	}
 	admit.Cluster(t, dir)
+	evidence.Watch(t, dir)
 	c.add(1, "init")
 	for node := 2; node <= c.Size(); node++ {
 		var token string
@@ -143,6 +145,7 @@ func (c *Cluster) add(node int, command string) {
 		_ = syscall.Unmount(mount, syscall.MNT_DETACH)
 		_ = syscall.Unmount(c.path(node, "disk"), syscall.MNT_DETACH)
 	})
+	evidence.Watch(c.T)
 	c.Nets[node].Sh("%s/dcd %s --dir %s --listen %s:%d --name n%d --mount %s",
 		c.bin, command, StateDir(c.Dir, node), netns.Address(node), port, node, mount)
 	c.start(node)
@@ -198,7 +201,10 @@ func (c *Cluster) stop(node int, sig syscall.Signal) {
 		return
 	}
 	c.signal(node, sig)
-	overdue := time.AfterFunc(WaitTimeout, func() { _ = d.Process.Kill() })
+	overdue := time.AfterFunc(WaitTimeout, func() {
+		evidence.Keep(c.T)
+		_ = d.Process.Kill()
+	})
 	if _ = d.Wait(); !overdue.Stop() {
 		c.T.Errorf("n%d has not exited after %v", node, sig)
 	}

@@ -16,6 +16,7 @@ import (
 
 	"missingos/tests/internal/admit"
 	"missingos/tests/internal/binaries"
+	"missingos/tests/internal/evidence"
 )
 
 // A Cluster is a directory of `dcctl local`.
@@ -35,6 +36,7 @@ func Start(t *testing.T, nodes int, dirVariable string) *Cluster {
 		if err != nil {
 			t.Fatal(err)
 		}
+		evidence.Watch(t, dir)
 		return &Cluster{Bin: filepath.Dir(dcctl), Dir: dir}
 	}
 	tmp, err := os.MkdirTemp("", "dc-local-")
@@ -42,6 +44,7 @@ func Start(t *testing.T, nodes int, dirVariable string) *Cluster {
 		t.Fatal(err)
 	}
 	c := &Cluster{Bin: filepath.Join(tmp, "bin"), Dir: filepath.Join(tmp, "c")}
+	evidence.Watch(t, tmp) // for a failure to stop
 	t.Cleanup(func() {
 		if out, err := c.Dcctl("local", "down"); err != nil {
 			t.Errorf("dcctl local down: %v\n%s", err, out)
@@ -59,6 +62,7 @@ func Start(t *testing.T, nodes int, dirVariable string) *Cluster {
 		t.Fatal(err)
 	}
 	admit.Cluster(t, tmp)
+	evidence.Watch(t)
 	if err := c.Up(nodes); err != nil {
 		t.Fatal(err)
 	}

@@ -5,6 +5,7 @@ import (
 	"os/exec"
 	"syscall"
 	"testing"
+	"time"
 
 	"missingos/tests/internal/admit"
 )
@@ -28,6 +29,9 @@ func InOwnProcess(t *testing.T, dirVariable string, unshare uintptr) bool {
 	again := exec.Command(os.Args[0], "-test.v", "-test.run", "^"+t.Name()+"$")
 	again.Env, again.SysProcAttr = append(os.Environ(), inside+"=1"), &syscall.SysProcAttr{Unshareflags: unshare}
 	admit.Child(t, again)
+	if deadline, ok := t.Deadline(); ok { // it times out first, so that it keeps its evidence and its output is shown
+		again.Args = append(again.Args, "-test.timeout", max(time.Until(deadline)-10*time.Second, time.Second).String())
+	}
 	out, err := again.CombinedOutput()
 	if t.Logf("%s", out); err != nil {
 		t.Fatal(err)
