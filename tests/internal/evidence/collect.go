@@ -78,6 +78,8 @@ func copyLogs(out, dir string) error {
 		case err != nil: // the daemons remove files meanwhile
 		case entry.IsDir() && (mayHang[path] || strings.Count(name, "/") > maxLogDepth):
 			return fs.SkipDir
+		case entry.IsDir() && entry.Name() == "log": // the segments of the Raft log are named *.log too
+			return fs.SkipDir
 		case entry.Type().IsRegular() && !mayHang[path] && (entry.Name() == "log" || filepath.Ext(name) == ".log"):
 			errs = append(errs, copyEnd(filepath.Join(out, name), path))
 		}

@@ -143,10 +143,12 @@ func TestLogsAreFoundOnATmpfsBesideAHungMount(t *testing.T) {
 	mount(dir+"/disk", "tmpfs", "")
 	must(t, os.Symlink("dc/file", dir+"/a.log"))
 	must(t, os.WriteFile(dir+"/disk/log", []byte("node runs"), 0o644))
+	must(t, os.Mkdir(dir+"/log", 0o755))
+	must(t, os.WriteFile(dir+"/log/1.log", []byte("entries"), 0o644))
 	failed := failedTest{t, &strings.Builder{}}
 	Watch(failed, dir)
 	Keep(failed)
-	checkFiles(t, failed.log.String(), map[string]string{"logs/*/disk/log": "node runs"})
+	checkFiles(t, failed.log.String(), map[string]string{"logs/*/*/*log": "node runs"})
 }
 
 func TestEvidenceIsKeptBeforeTheTimeout(t *testing.T) {
