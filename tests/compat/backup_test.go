@@ -24,20 +24,7 @@ func TestABackupOfAReleaseRestoresWhole(t *testing.T) {
 }
 
 func eachBackup(t *testing.T, test func(t *testing.T, release string)) {
-	if os.Getuid() != 0 {
-		t.Skip("needs root: the stored files have several owners")
-	}
-	archives, err := filepath.Glob("testdata/*/" + backupFile)
-	if err != nil || len(archives) == 0 {
-		t.Fatalf("no recorded backup: %v", err)
-	}
-	for _, archive := range archives {
-		release := filepath.Dir(archive)
-		t.Run(filepath.Base(release), func(t *testing.T) {
-			t.Parallel()
-			test(t, release)
-		})
-	}
+	eachRecording(t, []string{"*/" + backupFile, "*/" + clusterDir + "/" + backupFile}, test)
 }
 
 func unpackBackup(t *testing.T, release string) *machine {

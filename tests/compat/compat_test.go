@@ -31,37 +31,53 @@ type recording struct {
 	BootID string    `json:"boot_id"`
 }
 
+func readRecording(t *testing.T, release string) (rec recording) {
+	text, err := os.ReadFile(filepath.Join(release, recordingFile))
+	must(t, err)
+	must(t, json.Unmarshal(text, &rec))
+	return rec
+}
+
+// clockOffset sets a node's clock to a minute after the recording.
+func (r recording) clockOffset() time.Duration { return time.Until(r.Killed.Add(time.Minute)) }
+
 // After a crash of the daemon a node trusts what it wrote since its last checkpoint. After a reboot it does not, and
 // replays the log from the checkpoint. The directory must open both ways.
 func TestWhatAReleaseStoredOpensWhole(t *testing.T) {
+	eachRecording(t, []string{"*/" + archiveFile}, func(t *testing.T, release string) {
+		t.Run("after a crash", func(t *testing.T) { upgrade(t, release, false) })
+		t.Run("after a reboot", func(t *testing.T) { upgrade(t, release, true) })
+	})
+}
+
+// eachRecording runs a parallel test for the directory of each file in testdata that matches a pattern.
+func eachRecording(t *testing.T, patterns []string, test func(t *testing.T, release string)) {
 	if os.Getuid() != 0 {
 		t.Skip("needs root: the stored files have several owners")
 	}
-	archives, err := filepath.Glob("testdata/*/" + archiveFile)
-	if err != nil || len(archives) == 0 {
-		t.Fatalf("no recorded release: %v", err)
-	}
-	for _, archive := range archives {
-		release := filepath.Dir(archive)
-		t.Run(filepath.Base(release), func(t *testing.T) {
-			t.Parallel()
-			t.Run("after a crash", func(t *testing.T) { upgrade(t, release, false) })
-			t.Run("after a reboot", func(t *testing.T) { upgrade(t, release, true) })
-		})
+	for _, pattern := range patterns {
+		files, err := filepath.Glob("testdata/" + pattern)
+		if err != nil || len(files) == 0 {
+			t.Fatalf("no recording matches %s: %v", pattern, err)
+		}
+		for _, file := range files {
+			release := filepath.Dir(file)
+			t.Run(strings.ReplaceAll(strings.TrimPrefix(release, "testdata/"), "/", "-"), func(t *testing.T) {
+				t.Parallel()
+				test(t, release)
+			})
+		}
 	}
 }
 
 func upgrade(t *testing.T, release string, rebooted bool) {
-	var rec recording
-	text, err := os.ReadFile(filepath.Join(release, recordingFile))
-	must(t, err)
-	must(t, json.Unmarshal(text, &rec))
+	rec := readRecording(t, release)
 	m := unpack(t, release)
 	// One of the two runs always replaces the certificate, so that this works on the day when both have to.
 	if rebooted || !certificateIsValid(t, m.dir) {
 		replaceCertificate(t, m.dir)
 	}
-	boot, offset := rec.BootID, time.Until(rec.Killed.Add(time.Minute))
+	boot, offset := rec.BootID, rec.clockOffset()
 	if rebooted {
 		boot = "another boot"
 	}

@@ -18,6 +18,7 @@ import (
 	"missingos/ctl"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/node"
+	"missingos/tests/internal/evidence"
 	"missingos/tests/need"
 )
 
@@ -48,8 +49,9 @@ func TestMain(m *testing.M) {
 
 // daemonConfig is what the test tells today's daemon.
 type daemonConfig struct {
-	Dir, Mount, BootID string
-	ClockOffset        time.Duration
+	Dir, Mount, Listen, BootID string
+	Peers                      []string
+	ClockOffset                time.Duration
 }
 
 func serve(config string) error {
@@ -60,7 +62,7 @@ func serve(config string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
 	return node.Run(ctx, node.Config{
-		Dir: c.Dir, Mount: c.Mount, Listen: "127.0.0.1:0", BootID: c.BootID, ReserveBytes: 1,
+		Dir: c.Dir, Mount: c.Mount, Listen: c.Listen, Peers: c.Peers, BootID: c.BootID, ReserveBytes: 1,
 		Now:  func() time.Time { return time.Now().Add(c.ClockOffset) },
 		Shim: []string{"/proc/self/exe", "shim"},
 		Log:  slog.New(slog.NewTextHandler(os.Stderr, nil)),
@@ -70,7 +72,8 @@ func serve(config string) error {
 // A machine is a data directory, a mount point, and at most one daemon that runs on them.
 type machine struct {
 	t               *testing.T
-	name            string
+	name, listen    string
+	peers           []string
 	dir, mount, log string
 	scratch         string // for the scripts; it is in their PATH, and has the daemon's dcctl
 	daemon          *exec.Cmd
@@ -78,13 +81,13 @@ type machine struct {
 }
 
 func newMachine(t *testing.T) *machine {
-	need.Program(t, "jq", "kcat", "etcdctl", "runc")
+	need.Program(t, "jq", "kcat", "etcdctl", "runc", "ssh-keygen", "mkfs.ext4")
 	// The name of t.TempDir can be too long for the path of the daemon's socket.
 	root, err := os.MkdirTemp("", "dc-compat-")
 	must(t, err)
 	m := &machine{
 		t: t, name: "n1", dir: root + "/node", mount: root + "/dc", log: root + "/daemon.log",
-		scratch: root + "/scratch",
+		scratch: root + "/scratch", listen: "127.0.0.1:0",
 	}
 	t.Cleanup(func() {
 		if m.daemon != nil {
@@ -95,6 +98,7 @@ func newMachine(t *testing.T) *machine {
 		}
 		must(t, os.RemoveAll(root))
 	})
+	evidence.Watch(t, root)
 	must(t, os.Chmod(root, 0o755))
 	must(t, os.Mkdir(m.dir, 0o700))
 	must(t, os.Mkdir(m.mount, 0o755))
@@ -109,8 +113,8 @@ func (m *machine) installDcctl(program string) {
 	}
 }
 
-// start runs a daemon and waits until all trees answer.
-func (m *machine) start(program string, args ...string) {
+// launch starts a daemon, and does not wait for it.
+func (m *machine) launch(program string, args ...string) {
 	m.t.Helper()
 	log, err := os.OpenFile(m.log, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	must(m.t, err)
@@ -124,6 +128,10 @@ func (m *machine) start(program string, args ...string) {
 		_ = daemon.Wait() // most daemons here end by a signal
 		close(exited)
 	}()
+}
+
+func (m *machine) awaitTrees() {
+	m.t.Helper()
 	m.await("all trees answer", func() error {
 		for _, tree := range []string{"data", "kv", "lock", "topics", "jobs"} {
 			if _, err := os.ReadDir(filepath.Join(m.mount, tree)); err != nil {
@@ -137,12 +145,8 @@ func (m *machine) start(program string, args ...string) {
 // startToday runs today's code, and waits until the cluster knows its version.
 func (m *machine) startToday(bootID string, clockOffset time.Duration) {
 	m.t.Helper()
-	config, err := json.Marshal(daemonConfig{Dir: m.dir, Mount: m.mount, BootID: bootID, ClockOffset: clockOffset})
-	must(m.t, err)
-	self, err := os.Executable()
-	must(m.t, err)
-	m.installDcctl(self)
-	m.start(self, "daemon", string(config))
+	m.launchToday(bootID, clockOffset)
+	m.awaitTrees()
 	m.await("the node reports today's version", func() error {
 		status, err := os.ReadFile(filepath.Join(m.mount, "nodes", m.name, "status"))
 		if err == nil && !bytes.Contains(status, []byte("\nversion "+node.Version+"\n")) {
@@ -150,6 +154,21 @@ func (m *machine) startToday(bootID string, clockOffset time.Duration) {
 		}
 		return err
 	})
+}
+
+func (m *machine) launchToday(bootID string, clockOffset time.Duration) {
+	config, err := json.Marshal(daemonConfig{
+		Dir: m.dir, Mount: m.mount, Listen: m.listen, Peers: m.peers, BootID: bootID, ClockOffset: clockOffset,
+	})
+	must(m.t, err)
+	self, err := os.Executable()
+	must(m.t, err)
+	m.installDcctl(self)
+	// A scheduled backup looks for dcctl beside the daemon.
+	if err := os.Link(m.scratch+"/dcctl", m.scratch+"/dcd"); !errors.Is(err, os.ErrExist) {
+		must(m.t, err)
+	}
+	m.launch(m.scratch+"/dcd", "daemon", string(config))
 }
 
 // finalize opens the format gate.
@@ -182,6 +201,10 @@ func (m *machine) await(what string, check func() error) {
 // stop ends the daemon with a signal and detaches the mount that it may leave.
 func (m *machine) stop(sig syscall.Signal) {
 	_ = m.daemon.Process.Signal(sig) // it may have ended already
+	m.awaitExit(sig)
+}
+
+func (m *machine) awaitExit(sig syscall.Signal) {
 	select {
 	case <-m.exited:
 	case <-time.After(stepTimeout):
@@ -198,13 +221,15 @@ func (m *machine) run(release, name string) string {
 	m.t.Helper()
 	script, err := filepath.Abs(filepath.Join(release, name+".sh"))
 	must(m.t, err)
+	testdata, err := filepath.Abs("testdata")
+	must(m.t, err)
 	ctx, cancel := context.WithTimeout(m.t.Context(), stepTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "bash", "-euxo", "pipefail", "-c",
 		`umask 022; cd "$1"; . "$testdata/functions.sh"; . "$2"`, "bash", m.mount, script)
 	cmd.Env = []string{
 		"PATH=" + m.scratch + ":" + os.Getenv("PATH"), "LC_ALL=C", "TZ=UTC", "DC_DIR=" + m.dir, "DC_MOUNT=" + m.mount,
-		"scratch=" + m.scratch, "testdata=" + filepath.Dir(filepath.Dir(script)),
+		"scratch=" + m.scratch, "testdata=" + testdata,
 	}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }

@@ -12,6 +12,10 @@
 // backup.tar.gz has a backup that the release made of that directory, and the key that was made up to encrypt it. The
 // test restores it, and restored.sh must print what it did after the release's own restore.
 //
+// testdata/RELEASE/cluster has what one node cannot store, such as coded blocks and groups of five replicas. It is the
+// same kind of recording, with an archive for each of five nodes. Three of them run for read.sh, and all for
+// continue.sh.
+//
 // The test does not depend on the date, because the node's clock is set to the time of the recording and an expired
 // certificate is replaced. It needs root, because the files have several owners.
 //

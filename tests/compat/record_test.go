@@ -26,8 +26,13 @@ func TestRecord(t *testing.T) {
 		t.Skip("a generator: run it with make compat-fixture")
 	}
 	release := filepath.Join("testdata", *recordRelease)
-	save := func(name, text string) { must(t, os.WriteFile(filepath.Join(release, name), []byte(text), 0o644)) }
+	t.Run("node", func(t *testing.T) { recordNode(t, release) })
+	if _, err := os.Stat(filepath.Join(release, clusterDir)); err == nil {
+		t.Run("cluster", func(t *testing.T) { recordCluster(t, filepath.Join(release, clusterDir)) })
+	}
+}
 
+func recordNode(t *testing.T, release string) {
 	m := newMachine(t)
 	command(t, *recordDaemon, "init", "--dir", m.dir, "--name", "n1", "--listen", "127.0.0.1:0", "--mount", m.mount)
 	m.startRelease()
@@ -36,29 +41,41 @@ func TestRecord(t *testing.T) {
 	m.startRelease()
 	m.run(release, "write-more")
 	m.stop(syscall.SIGKILL)
-	killed := time.Now().UTC()
+	saveRecording(t, release)
 	checkCoverage(t, m.dir)
-
-	// The directories of ended tasks name cgroups and processes of this machine. Their output is in /dc/data.
-	command(t, "tar", "-czf", filepath.Join(release, archiveFile), "-C", m.dir, "--sparse", "--sort=name",
-		"--exclude=./tasks", "--exclude=./dcd.sock", ".")
-	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	must(t, err)
-	version := strings.TrimSpace(command(t, *recordDaemon, "version"))
-	rec, err := json.MarshalIndent(recording{version, killed, strings.TrimSpace(string(boot))}, "", "  ")
-	must(t, err)
-	save(recordingFile, string(rec)+"\n")
+	m.pack(filepath.Join(release, archiveFile))
 
 	m = unpack(t, release)
 	m.startRelease()
-	save("read.out", m.run(release, "read"))
+	save(t, release, "read.out", m.run(release, "read"))
 	if _, err := os.Stat(filepath.Join(release, "restored.sh")); err == nil {
-		save("restored.out", m.recordBackup(release))
+		save(t, release, "restored.out", m.recordBackup(release))
 	}
-	save("continue.out", m.run(release, "continue"))
+	save(t, release, "continue.out", m.run(release, "continue"))
 	m.stop(syscall.SIGKILL)
 	m.startRelease()
-	save("reread.out", m.run(release, "reread"))
+	save(t, release, "reread.out", m.run(release, "reread"))
+}
+
+func save(t *testing.T, release, name, text string) {
+	must(t, os.WriteFile(filepath.Join(release, name), []byte(text), 0o644))
+}
+
+// saveRecording notes that the release has just been killed.
+func saveRecording(t *testing.T, release string) {
+	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	must(t, err)
+	version := strings.TrimSpace(command(t, *recordDaemon, "version"))
+	rec, err := json.MarshalIndent(recording{version, time.Now().UTC(), strings.TrimSpace(string(boot))}, "", "  ")
+	must(t, err)
+	save(t, release, recordingFile, string(rec)+"\n")
+}
+
+// pack leaves out the directories of ended tasks, which name cgroups and processes of this machine. Their output is in
+// /dc/data.
+func (m *machine) pack(archive string) {
+	command(m.t, "tar", "-czf", archive, "-C", m.dir, "--sparse", "--sort=name",
+		"--exclude=./tasks", "--exclude=./dcd.sock", ".")
 }
 
 // recordBackup stores a backup of m, and returns what the release prints after restoring it.
@@ -80,8 +97,17 @@ func (m *machine) recordBackup(release string) string {
 
 func (m *machine) startRelease() {
 	m.t.Helper()
+	m.launchRelease()
+	m.awaitTrees()
+}
+
+func (m *machine) launchRelease() {
 	m.installDcctl(filepath.Join(filepath.Dir(*recordDaemon), "dcctl"))
-	m.start(*recordDaemon, "run", "--dir", m.dir, "--listen", "127.0.0.1:0", "--mount", m.mount, "--reserve", "1")
+	args := []string{"run", "--dir", m.dir, "--listen", m.listen, "--mount", m.mount, "--reserve", "1"}
+	for _, peer := range m.peers {
+		args = append(args, "--peer", peer)
+	}
+	m.launch(*recordDaemon, args...)
 }
 
 // checkCoverage makes sure that the directory has the forms of storage that the test is meant to cover.

@@ -69,3 +69,24 @@ kafka() { kcat -q -b "$(endpoint kafka)" "$@"; }
 etcd() { etcdctl --endpoints "$(endpoint etcd)" --dial-timeout 60s --command-timeout 60s "$@"; }
 
 slurm() { (exec -a "$1" dcctl "${@:2}"); }
+
+# on_disk SOURCE SCRIPT: run the script in a task, in the top directory of a disk, and print its output.
+on_disk() {
+	printf '#!/bin/sh -e\n#dc name=on-disk volumes=/disk=/dc/%s:disk=16M\ncd /disk\n%s\n' "$1" "$2" | cat >jobs/new
+	grep -qx succeeded jobs/on-disk/wait || { cat jobs/on-disk/tasks/0/{status,stderr} >&2 && false; }
+	cat jobs/on-disk/tasks/0/stdout
+	rmdir jobs/on-disk
+}
+
+# block FILE: write a block of 1 MiB in which each page has a few random bytes and then spaces. Its parity compresses as
+# well as it does, so it is worth coding, and takes little space in an archive.
+block() {
+	head -c $((256 * 96)) /dev/urandom | tr '\n' x | fold -b -w 96 |
+		dd cbs=4096 conv=block status=none | dd of="$1" bs=1M iflag=fullblock conv=fsync status=none
+}
+
+# slots: print each slot that has files, and its group.
+slots() { dcctl data slots | awk 'NR > 1 { print $1, $2 }'; }
+
+# has_code CODE FILE: succeed if the file's first block has all pieces of that code.
+has_code() { grep -qP "^0\t[^-]*\t\Q$1\E$" "${2%/*}/.dc/pieces/${2##*/}"; }
