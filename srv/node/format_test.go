@@ -141,7 +141,12 @@ func TestTheGatesStayOpenWhateverTheMapSays(t *testing.T) {
 		format string
 		want   formatState
 	}{
-		{"", at011}, {"0.12.0", at012}, {"", at012}, {"0.13.0", at013}, {"0.12.0", at013}, {"0.14.0", at014},
+		{"", at011},
+		{"0.12.0", at012},
+		{"", at012},
+		{"0.13.0", at013},
+		{"0.12.0", at013},
+		{"0.14.0", at014},
 		{"0.15.0", at015},
 	} {
 		groups := []*dcpb.MetaMapGroup{{Id: uint64(dc.MetaGroup), Format: step.format}}
