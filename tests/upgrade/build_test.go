@@ -37,7 +37,7 @@ func needRelease(t *testing.T) {
 const buildScript = `
 build() {
 	go build -trimpath -buildvcs=false -ldflags "-s -w -X missingos/srv/node.Version=$1" -o "$2/$1/" \
-		./cmd/dcd ./cmd/dcctl ./cmd/dc-shim
+		./cmd/dcd ./cmd/dcctl ./cmd/dc-shim ./cmd/dc-ssh
 }
 build "$3" "$4"
 if [ -n "$DC_RELEASE_BIN" ]; then exec cp -r "$DC_RELEASE_BIN" "$4/$1"; fi

@@ -18,11 +18,12 @@ import (
 
 	"missingos/srv/node"
 	"missingos/tests/internal/admit"
+	"missingos/tests/internal/evidence"
 )
 
 const (
-	releaseCommit          = "ca9196b7"
-	oldVersion, newVersion = "0.13.0", "0.14.0"
+	releaseCommit          = "afd61112"
+	oldVersion, newVersion = "0.14.0", "0.15.0"
 
 	stepTimeout = 3 * time.Minute
 )
@@ -90,6 +91,7 @@ func withoutNodes(t *testing.T) *cluster {
 	admit.Cluster(t, root)
 	c := &cluster{t: t, root: root}
 	t.Cleanup(c.close)
+	evidence.Watch(t, root)
 	must(t, os.Chmod(root, 0o755))
 	for _, version := range []string{oldVersion, newVersion} {
 		must(t, os.Symlink(filepath.Join(programs, version), filepath.Join(root, version)))
@@ -132,7 +134,7 @@ func freeAddress(t *testing.T) string {
 // install replaces binaries by rename, as a package manager does.
 func (c *cluster) install(version string, nodes ...*machine) {
 	for _, m := range nodes {
-		for _, name := range []string{"dcd", "dc-shim"} {
+		for _, name := range []string{"dcd", "dcctl", "dc-shim", "dc-ssh"} {
 			_ = os.Remove(m.home + "/next") // rename leaves it if both names are of one file
 			must(c.t, os.Link(filepath.Join(c.root, version, name), m.home+"/next"))
 			must(c.t, os.Rename(m.home+"/next", filepath.Join(m.home, name)))

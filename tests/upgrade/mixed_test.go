@@ -90,6 +90,9 @@ func checkMixed(c *cluster, meanwhile string) {
 	restart(oldVersion, first) // although all ran today's code
 	restart(newVersion, first)
 	c.awaitHealth(newVersion, newVersion, newVersion)
+	if meanwhile == refused {
+		c.refused("dcctl upgrade finalize", "data", "split", "0", "20")
+	}
 	c.output(newVersion, "upgrade", "finalize")
 	check("finalized", accepted)
 	c.checkOldIsRefused(third)

@@ -14,17 +14,21 @@ func TestARollingUpgradeKeepsOpenFilesLocksAndTasks(t *testing.T) {
 	if os.Geteuid() != 0 {
 		need.Missing(t, "root")
 	}
-	need.Program(t, "/usr/bin/python3")
+	need.Program(t, "/usr/bin/python3", "mkfs.ext4", "ssh", "ssh-keygen")
 	c := newCluster(t)
-	first, third := c.nodes[0], c.nodes[2]
+	first, second, third := c.nodes[0], c.nodes[1], c.nodes[2]
 	db := c.startDatabase(third)
 	holders := []*holder{c.holdInTask("task")}
+	disk := c.mountDisk(second)
+	user := c.logIn(second)
 	allGoOn := func(stage string) {
 		t.Log(stage)
 		for _, h := range holders {
 			h.goesOn()
 		}
 		db.goesOn()
+		disk.goesOn()
+		user.goesOn()
 	}
 	allGoOn("the release")
 
@@ -36,6 +40,7 @@ func TestARollingUpgradeKeepsOpenFilesLocksAndTasks(t *testing.T) {
 		allGoOn(step.name + ": installed")
 		c.output(step.version, "node", "restart", "--rolling")
 		c.awaitHealth(step.version, step.version, step.version)
+		user.openSession() // the gateway is still the release's, and the session runs the installed dc-ssh
 		allGoOn(step.name + ": restarted")
 	}
 	c.output(newVersion, "upgrade", "finalize")
@@ -48,5 +53,7 @@ func TestARollingUpgradeKeepsOpenFilesLocksAndTasks(t *testing.T) {
 	if starts, err := os.ReadFile(first.mount() + "/data/db/starts"); string(starts) != "third\nfirst\n" {
 		t.Errorf("PostgreSQL has started on %q (%v), want once on third and once on first", starts, err)
 	}
+	disk.verifyOn(third)
 	c.output(newVersion, "group", "check")
+	user.verify()
 }

@@ -3,6 +3,7 @@ package upgrade
 import (
 	"bufio"
 	"context"
+	"fmt"
 	"os"
 	"regexp"
 	"strings"
@@ -15,13 +16,13 @@ func TestUpgradeGoBackAndFinalizeUnderLoad(t *testing.T) {
 	first, second, third := c.nodes[0], c.nodes[1], c.nodes[2]
 	l := startLoad(c)
 	l.goesOn()
-	c.refused("first runs 0.13.0, second runs 0.13.0, third runs 0.13.0", "upgrade", "finalize")
+	c.refused(fmt.Sprintf("first runs %[1]s, second runs %[1]s, third runs %[1]s", oldVersion), "upgrade", "finalize")
 	l.backUpAndRestore(oldVersion)
 
 	t.Log("forward, node by node")
 	c.install(newVersion, c.nodes...)
 	for _, m := range c.nodes {
-		c.refused(m.name+" runs 0.13.0", "upgrade", "finalize")
+		c.refused(m.name+" runs "+oldVersion, "upgrade", "finalize")
 		c.output(newVersion, "node", "restart", m.name)
 		l.goesOn()
 	}
@@ -34,12 +35,12 @@ func TestUpgradeGoBackAndFinalizeUnderLoad(t *testing.T) {
 	c.output(newVersion, "node", "restart", second.name)
 	c.awaitHealth(newVersion, oldVersion, newVersion)
 	l.goesOn()
-	c.refused("second runs 0.13.0", "upgrade", "finalize")
+	c.refused("second runs "+oldVersion, "upgrade", "finalize")
 	c.checkOldDcctlDoesNotFinalize(second)
 	c.checkRotation()
 	c.install(newVersion, second)
 	c.stop(syscall.SIGTERM, second)
-	c.refused("second runs 0.13.0", "upgrade", "finalize")
+	c.refused("second runs "+oldVersion, "upgrade", "finalize")
 	c.start(second)
 	c.awaitHealth(newVersion, newVersion, newVersion)
 	l.goesOn()
@@ -64,9 +65,8 @@ func TestUpgradeGoBackAndFinalizeUnderLoad(t *testing.T) {
 	c.output(oldVersion, "node", "restart", "--rolling")
 	c.awaitHealth(newVersion, newVersion, newVersion)
 	c.checkNotFinalized()
-	c.refused("dcctl upgrade finalize", "data", "split", "0", "20")
 	c.output(newVersion, "upgrade", "finalize")
-	c.checkFormat(`{"format_version":"0.14.0","finalized":true,`)
+	c.checkFormat(`{"format_version":"` + newVersion + `","finalized":true,`)
 	run(t, first.mount(), "sh", "-c", membersJob)
 	for _, m := range c.nodes {
 		must(t, os.WriteFile(m.mount()+"/jobs/new", []byte(spec013), 0o644))
@@ -130,10 +130,11 @@ func (c *cluster) checkNotFinalized() {
 		must(c.t, os.Remove(m.mount()+"/auth/users/ada"))
 		must(c.t, os.WriteFile(m.mount()+"/jobs/new", []byte(spec013), 0o644))
 	}
+	c.output(newVersion, "group", "replicas", "3") // needs the formats of 0.14
 	if out := c.output(newVersion, "status"); !strings.Contains(out, "dcctl upgrade finalize") {
 		c.t.Fatalf("the status does not name the next step:\n%s", out)
 	}
-	c.checkFormat(`{"format_version":"0.13.0","finalized":false,`)
+	c.checkFormat(`{"format_version":"` + oldVersion + `","finalized":false,`)
 }
 
 func (c *cluster) checkFormat(want string) {
@@ -152,19 +153,19 @@ func (c *cluster) checkOldDcctlDoesNotFinalize(old *machine) {
 	for _, leader := range []*machine{old, c.nodes[0]} {
 		c.output(newVersion, "group", "move", "meta", "--leader", leader.name)
 		out, err := c.dcctl(c.t.Context(), oldVersion, "upgrade", "finalize").CombinedOutput()
-		if err == nil || !strings.Contains(string(out), old.name+" runs 0.13.0") {
+		if err == nil || !strings.Contains(string(out), old.name+" runs "+oldVersion) {
 			c.t.Fatalf("with the leader %s: got %v, %s; want a refusal", leader.name, err, out)
 		}
 	}
 	c.output(newVersion, "group", "move", "meta", "--auto")
-	c.checkFormat(`{"format_version":"0.13.0","finalized":false,`)
+	c.checkFormat(`{"format_version":"` + oldVersion + `","finalized":false,`)
 }
 
 // checkOldIsRefused tries the release on a finalized node.
 func (c *cluster) checkOldIsRefused(m *machine) {
 	c.t.Helper()
 	c.install(oldVersion, m)
-	c.refused("the installed dcd is version 0.13.0", "node", "restart", m.name)
+	c.refused("the installed dcd is version "+oldVersion, "node", "restart", m.name)
 	c.stop(syscall.SIGTERM, m)
 	c.refused("third is down|third does not answer", "node", "restart", "--rolling", "--timeout", "1s")
 	content := func() string {
@@ -175,7 +176,7 @@ func (c *cluster) checkOldIsRefused(m *machine) {
 	defer cancel()
 	old := m.command(ctx)
 	if out, err := old.CombinedOutput(); err == nil ||
-		!strings.Contains(string(out), "writes the formats of 0.14.0: install that version") {
+		!strings.Contains(string(out), "writes the formats of "+newVersion+": install that version") {
 		c.t.Fatalf("the release on a finalized node: %v\n%s", err, out)
 	}
 	if after := content(); after != before {
