@@ -12,10 +12,11 @@ func TestValuesBesideAnOlderNode(t *testing.T) {
 	expect(t, dir, `truncate -s 0 row; wc -c < row`, "0")
 }
 
+// The writer makes only two writes. On a busy machine the pauses between many would add up to dc.MaxReplaceIdle.
 func TestAFailedReplacementKeepsTheTimeToLive(t *testing.T) {
 	dir, _ := mount(t)
 	expect(t, dir, `mkdir t; echo old > t/row; setfattr -n user.dc.ttl -v 1h t/row
-		{ echo head; head -c 1048576 /dev/zero; } > t/row 2> /dev/null
+		python3 -c 'import os; os.write(1, b"head\n"); os.write(1, bytes(1 << 20))' > t/row 2> /dev/null
 		cat t/row; getfattr --only-values -n user.dc.ttl t/row | cut -c 1-3`, "old\n59m")
 }
 
