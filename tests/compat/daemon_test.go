@@ -82,6 +82,9 @@ type machine struct {
 
 func newMachine(t *testing.T) *machine {
 	need.Program(t, "jq", "kcat", "etcdctl", "runc", "ssh-keygen", "mkfs.ext4")
+	if _, err := os.Stat("/dev/loop-control"); err != nil {
+		need.Missing(t, "the driver of loop devices")
+	}
 	// The name of t.TempDir can be too long for the path of the daemon's socket.
 	root, err := os.MkdirTemp("", "dc-compat-")
 	must(t, err)
