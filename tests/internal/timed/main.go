@@ -1,7 +1,7 @@
 // Timed runs one part of the tests, and records what the part, its packages and its tests have cost.
 //
 //	timed FILE PART COMMAND...  run a command, and append its records to FILE
-//	timed FILE                  print the parts, the slowest tests, and what was skipped or has failed
+//	timed FILE                  print the parts, the slowest tests, what was skipped, and last what has failed
 //
 // The output of `go test -json` is printed as `go test` prints it. Any other output is passed on. The exit status is
 // that of the command.
@@ -56,11 +56,11 @@ func runPart(file, name string, command []string) (status int, _ error) {
 	}
 	defer log.Close()
 	cmd := exec.Command(command[0], command[1:]...)
-	cmd.Stdin, cmd.Stderr = os.Stdin, os.Stderr
 	output, err := cmd.StdoutPipe()
 	if err != nil {
 		return 0, err
 	}
+	cmd.Stdin, cmd.Stderr = os.Stdin, cmd.Stdout
 	began := time.Now()
 	if err := cmd.Start(); err != nil {
 		return 0, err

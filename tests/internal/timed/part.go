@@ -43,6 +43,8 @@ type part struct {
 	log  *json.Encoder
 	err  error // the first of writing to log
 	runs map[name]*run
+
+	other strings.Builder // the output that belongs to no package, such as the compiler's
 }
 
 func newPart(title string, out, log io.Writer) *part {
@@ -55,8 +57,7 @@ var verboseLine = regexp.MustCompile(`^(=== (RUN|PAUSE|CONT|NAME|ATTR) |--- (PAS
 func (p *part) handleLine(line string) {
 	var e event
 	if json.Unmarshal([]byte(line), &e) != nil || e.Action == "" {
-		fmt.Fprint(p.out, line)
-		return
+		e = event{Output: line}
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -65,7 +66,8 @@ func (p *part) handleLine(line string) {
 	}
 	r := cmp.Or(p.runs[e.name], p.parentLocked(e.name))
 	switch {
-	case r == nil: // the compiler's
+	case r == nil:
+		p.other.WriteString(e.Output)
 		fmt.Fprint(p.out, e.Output)
 	case e.Action == "output" && !verboseLine.MatchString(e.Output):
 		r.output.WriteString(e.Output)
@@ -121,9 +123,10 @@ func (p *part) endLocked(r *run, result string, now time.Time) {
 	switch {
 	case result == failed && r.Test != "":
 		fmt.Fprintf(p.out, "--- FAIL: %s (%.2fs)\n%s", r.Test, r.Elapsed.Seconds(), output)
-		r.Output = output
+		r.fail(output)
 	case result == failed:
 		fmt.Fprint(p.out, output)
+		r.fail(output)
 	case result == skipped:
 		r.Output = lastLine(output)
 	case r.Test == "":
@@ -198,9 +201,9 @@ func (p *part) activeLocked(pkg *run) (active []*run) {
 func (p *part) finish(ok bool, elapsed, cpu time.Duration) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	r := record{Part: p.name, Result: failed, Elapsed: elapsed, CPU: cpu}
-	if ok {
-		r.Result = passed
+	r := record{Part: p.name, Result: passed, Elapsed: elapsed, CPU: cpu}
+	if !ok {
+		r.fail(p.other.String())
 	}
 	return cmp.Or(p.err, p.log.Encode(r))
 }

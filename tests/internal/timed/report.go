@@ -15,9 +15,6 @@ import (
 
 const (
 	slowestTests = 30
-	// A log that is cut keeps its end, so the report repeats the last lines of the first failures.
-	repeatedFailures = 5
-	repeatedLines    = 12
 
 	passed, failed, skipped = "pass", "fail", "skip"
 )
@@ -32,6 +29,7 @@ type record struct {
 	Shared  time.Duration `json:",omitempty"` // the part of CPU that is an equal share of a process
 	Cluster bool          `json:",omitempty"` // it has started daemons
 	Output  string        `json:",omitempty"` // of a failure, or the reason for a skip
+	Context string        `json:",omitempty"` // of a failure: the time, the load and the seed of property tests
 }
 
 func readRecords(file string) (records []record, _ error) {
@@ -68,8 +66,7 @@ func printReport(w io.Writer, records []record) {
 		}
 	}
 	printFailures(w, records)
-	fmt.Fprintf(w, "\nTests and subtests: %d passed, %d failed, %d skipped.\n",
-		counts[passed], counts[failed], counts[skipped])
+	fmt.Fprintf(w, "\ntests: %d passed, %d failed, %d skipped\n", counts[passed], counts[failed], counts[skipped])
 }
 
 func printTimes(w io.Writer, r record, title string) {
@@ -110,23 +107,5 @@ func printSkips(w io.Writer, records []record) {
 	}
 	for _, reason := range slices.Sorted(maps.Keys(byReason)) {
 		fmt.Fprintf(w, "%8d  %s (%s)\n", len(byReason[reason]), reason, byReason[reason][0])
-	}
-}
-
-func printFailures(w io.Writer, records []record) {
-	repeated := 0
-	for _, r := range records {
-		if r.Result != failed || r.Package == "" {
-			continue
-		}
-		fmt.Fprintf(w, "failed: %s (%s)\n", r.name, r.Part)
-		if r.Output == "" || repeated == repeatedFailures {
-			continue
-		}
-		repeated++
-		lines := strings.Split(strings.TrimRight(r.Output, "\n"), "\n")
-		for _, line := range lines[max(0, len(lines)-repeatedLines):] {
-			fmt.Fprintf(w, "%.200s\n", line)
-		}
 	}
 }

@@ -55,6 +55,24 @@ func TestEachKindOfFailureIsShown(t *testing.T) {
 	timed(t, 0, file, "nothing", "true")
 	contains(t, timed(t, 0, file), "it needs a tape drive", "unit: fail", "killed: fail", "nothing: pass", "the cause",
 		"1 passed, 3 failed, 1 skipped")
+	_, last, _ := strings.Cut(timed(t, 0, file), "nothing: pass")
+	contains(t, last, "the cause", "panic: in another goroutine", "undefined: missing", "text", "load ", "RAPID_SEED=")
+}
+
+func TestTheErrorsOfAProgramAreRepeatedLast(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "times")
+	timed(t, 2, file, "lint", "sh", "-c", "echo x is unused >&2; exit 2")
+	contains(t, timed(t, 0, file), "x is unused")
+}
+
+func TestALongFailureKeepsItsEndsItsSeedAndItsEvidence(t *testing.T) {
+	noise := strings.Repeat("noise\n", 1000)
+	var out strings.Builder
+	printExcerpt(&out, "first\n"+noise+"DC_SIM_SEED=7\n"+noise+"evidence: /dir\npanic: why\n"+noise+"last\n")
+	contains(t, out.String(), "first", "DC_SIM_SEED=7", "evidence: /dir", "panic: why", "last")
+	if lines := strings.Count(out.String(), "\n"); lines > 3*excerptLines {
+		t.Errorf("got %d lines, want at most %d", lines, 3*excerptLines)
+	}
 }
 
 func TestWaitingForATurnCostsATestNothing(t *testing.T) {
