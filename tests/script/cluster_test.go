@@ -51,7 +51,7 @@ func TestMain(m *testing.M) {
 	}
 	flag.Parse()                          // or m.Run would, and the Makefile's -parallel would win
 	_ = flag.Set("test.parallel", "1000") // all tests wait for slots, which decides their order
-	if clients, err := filepath.Abs("../../bin/s3-clients/bin"); err == nil && long() {
+	if clients, err := filepath.Abs("../../bin/s3-clients/bin"); err == nil {
 		_ = os.Setenv("PATH", os.Getenv("PATH")+":"+clients)
 	}
 	clearAway()

@@ -62,8 +62,8 @@
 // # Running
 //
 // At most six tests have a cluster at once, or DC_SCRIPT_CLUSTERS; the others wait, and go test counts that wait in
-// their times. With -v, each step that takes 5 s or more is logged. DC_LONG=1 runs every script with the real timeouts,
-// and adds the S3 clients. The test of the web page needs Chromium and the build tag long. To run one script:
+// their times. With -v, each step that takes 5 s or more is logged. DC_LONG=1 runs every script with the real timeouts.
+// The test of the web page needs Chromium and the build tag long. To run one script:
 //
 //	go test ./tests/script -run TestFaults/quorum$
 package script
