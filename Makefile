@@ -15,10 +15,12 @@ lint: export GOGC ?= 300
 # Lint runs vet. Results are not cached, because the cache does not see the programs that a test builds or runs.
 # Tests that run make must not inherit the options of this one. Parallel tests mostly wait, so four run at once.
 TEST := env -u MAKEFLAGS -u MFLAGS -u MAKELEVEL $(GO) test -vet=off -count=1 -parallel 4
-# $(PART) runs a target's tests and records what they cost. .ci/run sets DC_TIMES, to report on all its steps at once.
-TIMED := $(CURDIR)/bin/test/timed
+# $(TIMED) records what a target's tests cost. .ci/run sets DC_TIMES, to report on all its steps at once.
 TIMES := $(or $(DC_TIMES),$(CURDIR)/bin/test/times.json)
-PART = '$(TIMED)' '$(TIMES)' $@ $(TEST) -json
+TIMED := bin/test/timed '$(TIMES)'
+# $(PART) runs the tests that tests/internal/suite assigns to a target.
+SUITE := bin/test/suite
+PART = $(TIMED) $@ $(SUITE) run $@ $(TEST) -json
 # For the parts with many daemons. Tests that run in one process gain nothing from it.
 BUSY_PART = tests/tools/batch $(PART)
 VERSION ?= 0.15.0
@@ -37,7 +39,7 @@ INSTALL := PREFIX='$(PREFIX)' DESTDIR='$(DESTDIR)' $(PACKAGING)/install
 DIR ?= $(CURDIR)/.dc-local
 NODES ?= 3
 MOUNT ?= $(shell [ "$$(id -u)" = 0 ] && echo /dc || echo $(DIR)/dc)
-# How long `make soak` starts new runs.
+# How long `make soak` starts new runs, and how long `make fuzz` and `make soak-overwrite` take.
 FOR ?= 30m
 # What the cluster of `make soak-size` holds: small files, and MiB of large ones.
 FILES ?= 5000000
@@ -50,38 +52,26 @@ APICHECK := $(GO) -C tests/tools run ./apicheck
 RELEASE ?= 0.14
 RELEASE_COMMIT ?= afd61112
 SOURCES := cmd consensus ctl fs scheduler srv storage tests
-# Packages where goroutines meet: their tests also run under the race detector. The slowest come first.
-RACE := ./fs/... ./scheduler/... ./storage/... ./consensus/... ./srv/... ./cmd/dc-ssh/...
-# Packages and tests without concurrency are left out, and those of race-long are left to `make test-long`.
-RACE_PURE := /storage/machine/|/storage/text$$|/jsonfield$$|/scheduler$$|/scheduler/jobspec$$
-RACE_LISTS := tests/tools/race-skip tests/tools/race-long
-RACE_SKIP := $(shell grep -h '^[A-Z^]' $(RACE_LISTS) | paste -sd'|')
 list = $(shell PATH='$(PATH)' $(GO) list $1)
-RACED = $(shell PATH='$(PATH)' $(GO) list $(RACE) | grep -vE '$(RACE_PURE)')
-# What `make test` runs: these packages in full, and these tests of tests/script. They need only Go and FUSE.
-QUICK := ./storage/machine/... ./scheduler ./scheduler/jobspec $(addprefix ./srv/,kv lock topic job meta)
-QUICK += ./tests/golden ./tests/compat
+# The parts of `make test`, and those of `make test-all` and the gate.
+QUICK_PARTS := test-core test-sim test-tour
+PARTS := test-packages test-s3 test-race test-daemons test-script test-keys test-quiet
 QUICK_SCRIPTS := ^TestGuides$$/^README.md$$|^TestFaults$$/^leader$$
-# These run real daemons through faults, and spend much of their time waiting. The second kind uses `dcctl local up`.
-DAEMONS := $(addprefix missingos/tests/,survive model linear upgrade)
-SCRIPT := $(addprefix missingos/tests/,script chaos backup kafka etcd)
-# This counts the calls that leases of a few milliseconds save, which it can only on an idle machine.
-QUIET := missingos/tests/trips
-# This keeps two processors busy by itself, and would starve the daemons of the scripts.
-FULL_KEY_SPACE := ^TestAFullKeySpace
+# What a release needs, with the cheap steps first.
+RELEASE_STEPS := lint test demo test-all:SHARD=1/3 test-all:SHARD=2/3 test-all:SHARD=3/3 test-package test-hosts
+RELEASE_STEPS += fuzz:FOR=$(FOR) soak:FOR=$(FOR) soak-overwrite:FOR=$(FOR) test-long
 LONG_TEST := env DC_LONG=1 $(TEST) -tags long -timeout 120m
 LONG_COMPUTE := missingos/tests/sim missingos/storage/machine/data
 # Results are printed in this order, so a failure of the scripts does not wait for the end of the histories.
-LONG_DAEMONS := $(SCRIPT) $(DAEMONS)
+LONG_DAEMONS := $(addprefix missingos/tests/,script chaos backup kafka etcd survive model linear upgrade)
 # The first keeps 3,000 replicas on one machine, whose elections do not settle while other tests take the processors.
-LONG_ALONE := missingos/tests/bench/groups $(QUIET)
+LONG_ALONE := missingos/tests/bench/groups missingos/tests/trips
 
 .DEFAULT_GOAL := help
 .PHONY: help deps build build-node up down demo check test test-all stress race test-long lint gen timed
-.PHONY: test-core test-sim test-tour test-packages test-s3 test-race test-unraced test-daemons test-script
-.PHONY: test-keys test-quiet
+.PHONY: $(QUICK_PARTS) $(PARTS) test-gate fuzz release-check
 .PHONY: deps-mount long-compute long-daemons long-packages api-baseline compat-fixture restart-fixture
-.PHONY: test-plain soak soak-coding soak-size soak-disk share install uninstall package test-package test-hosts
+.PHONY: soak soak-overwrite soak-coding soak-size soak-disk share install uninstall package test-package test-hosts
 .PHONY: bench bench-cell bench-groups bench-scale bench-size bench-peers clean
 
 help: ## this text
@@ -148,20 +138,36 @@ demo: deps-mount build-node ## the main job on real input, across all five trees
 	tests/demo/run
 
 timed:
-	@$(GO) build -o '$(TIMED)' ./tests/internal/timed
+	@$(GO) build -o bin/test/ ./tests/internal/timed ./tests/internal/suite
 
 # The parts run one after the other. Linux shares the processors among sessions, and each daemon of `dcctl local up` is
 # one, so a dozen of them would starve the tests of other packages.
-parts = $(if $(DC_TIMES),,: >'$(TIMES)'; trap "'$(TIMED)' '$(TIMES)'" EXIT;) \
+parts = $(if $(DC_TIMES),,: >'$(TIMES)'; trap "$(TIMED)" EXIT;) \
 	$(MAKE) --no-print-directory --silent --keep-going -j1 $1
 
+test: export DC_TESTS =
 test: deps-mount build-node timed ## a verdict in minutes; it needs only Go and FUSE, and no root
-	@$(call parts,test-core test-sim test-tour)
+	@$(call parts,$(QUICK_PARTS))
 	@echo "make test has passed. It leaves out the tests of the mount, the disk, Raft, tasks and dcctl, most faults,"
 	@echo "upgrades, other programs as clients, and the race detector. make test-all runs those, and needs root."
 
-test-all: deps build timed ## the rest of what CI runs: faults, upgrades, real clients, the race detector (needs root)
-	@$(call parts,test-plain test-race test-daemons test-script test-keys test-quiet)
+# The scripts do not wait for the machine's disk.
+test-all test-gate: export DC_SCRIPT_TMPFS ?= $(shell [ "$$(id -u)" != 0 ] || echo 16g)
+test-all: export DC_TESTS = $(SHARD)
+test-all: deps build timed ## every test that `make test` leaves out, or one part of them: [SHARD=1/3] (needs root)
+	@$(SUITE) list >/dev/null
+	@$(call parts,$(PARTS))
+
+test-gate: export DC_TESTS = gate
+test-gate: deps build timed ## those of them that gate a landing: tests/gate.list (needs root)
+	@$(call parts,$(PARTS))
+
+fuzz: timed ## every fuzz target in turn; they share the time that FOR says
+	@$(SUITE) fuzz '$(FOR)' $(TEST)
+
+release-check: deps ## all that a release needs; it records what has passed at this commit, and resumes (needs root)
+	@[ "$$(id -u)" = 0 ] || { echo "make release-check needs root" >&2; exit 1; }
+	@tests/tools/release-check $(RELEASE_STEPS)
 
 race: deps timed ## the tests of the core packages under the race detector (part of test-all)
 	@$(call parts,test-race)
@@ -170,58 +176,50 @@ stress: ## one test many times, under load: RUN=TestFaults/leader [PKG=./tests/s
 	@GO='$(GO)' tests/tools/stress '$(value RUN)' '$(PKG)' '$(COUNT)' '$(JOBS)'
 
 test-core: timed
-	$(PART) -p 3 -timeout 30m $(QUICK)
+	$(PART) -p 3 -timeout 30m
 
 test-sim: timed
-	$(PART) -short ./tests/sim
+	$(TIMED) $@ $(TEST) -json -short ./tests/sim
 
 test-tour: timed
-	$(PART) -timeout 30m -run '$(QUICK_SCRIPTS)' ./tests/script
+	$(TIMED) $@ $(TEST) -json -timeout 30m -run '$(QUICK_SCRIPTS)' ./tests/script
 
-# These may overlap, since they start few daemons. test-unraced mostly waits.
-test-plain:
-	$(MAKE) -j2 test-unraced test-packages test-s3
-
-# Outside CI, `make test` may have skipped most of tests/compat, for lack of root or of clients.
 test-packages: timed
-	$(PART) -p 3 -timeout 40m $(if $(DC_CI),,./tests/compat) \
-		$(filter-out $(call list,$(QUICK)) $(RACED) $(DAEMONS) $(SCRIPT) $(QUIET),$(call list,./...))
+	$(PART) -p 4 -timeout 40m
 
 test-s3: timed
-	cd cmd/dc-s3 && $(PART) ./gateway
+	$(PART)
 
 # By default the detector waits a second before each process exits, and maps new shadow memory for each large buffer,
 # whose page faults take a third of the time of some tests.
 test-race: export GORACE ?= atexit_sleep_ms=0 clear_shadow_mmap_threshold=67108864
 test-race: timed
-	CGO_ENABLED=1 RAPID_CHECKS=20 $(PART) -race -p 3 -timeout 60m -skip '$(RACE_SKIP)' $(RACED)
-
-# What test-race leaves out of its packages, or runs with fewer checks.
-test-unraced: timed
-	set -ef; tests=$$(tests/tools/unraced '$(RACE_SKIP)' $(filter-out $(call list,$(QUICK)),$(RACED))); \
-	$(PART) -p 3 -timeout 40m $$tests
+	CGO_ENABLED=1 RAPID_CHECKS=20 $(PART) -race -p 3 -timeout 60m
 
 test-daemons: timed
-	$(BUSY_PART) -p 4 -timeout 40m $(DAEMONS)
+	$(BUSY_PART) -p 4 -timeout 40m
 
 test-script: timed
-	$(BUSY_PART) -p 2 -timeout 60m -skip '$(FULL_KEY_SPACE)|$(QUICK_SCRIPTS)' $(SCRIPT)
+	$(BUSY_PART) -p 2 -timeout 60m -skip '$(QUICK_SCRIPTS)'
 
 test-keys: timed
-	$(BUSY_PART) -timeout 20m -run '$(FULL_KEY_SPACE)' ./tests/etcd
+	$(BUSY_PART) -timeout 20m
 
 test-quiet: timed
-	$(PART) -p 1 $(QUIET)
+	$(PART) -p 1
 
 test-long: build ## every test with its long schedule and new seeds, and programs that people run
 	@tests/tools/deps long
 	$(LONG_TEST) -p 1 $(LONG_ALONE)
 	@$(MAKE) --no-print-directory --keep-going -j3 long-compute long-daemons long-packages
-	@$(MAKE) --no-print-directory race RACE_LISTS=tests/tools/race-skip
+	@$(MAKE) --no-print-directory race DC_TESTS=long
 
 soak: deps ## the model test with new seeds, for as long as FOR says (needs root)
 	@[ "$$(id -u)" = 0 ] || { echo "make soak needs root" >&2; exit 1; }
 	DC_SOAK='$(FOR)' $(TEST) -v -timeout 0 ./tests/model -run '^TestModel$$'
+
+soak-overwrite: deps-mount ## one file is overwritten page by page, for as long as FOR says
+	DC_OVERWRITE='$(FOR)' $(TEST) -v -timeout 0 ./tests/cluster -run '^TestOverwritesForALongTime'
 
 soak-coding: deps ## kill each of the 21 pairs of seven nodes, during erasure coding and after it (needs root)
 	@[ "$$(id -u)" = 0 ] || { echo "make soak-coding needs root" >&2; exit 1; }
@@ -244,12 +242,13 @@ long-daemons:
 long-packages:
 	$(LONG_TEST) $(filter-out $(LONG_ALONE) $(LONG_COMPUTE) $(LONG_DAEMONS),$(call list,-tags long ./...))
 	DC_TEST_GROUPS=3 $(TEST) ./fs/datafs
-	cd cmd/dc-s3 && $(LONG_TEST) ./gateway
+	cd cmd/dc-s3 && $(LONG_TEST) ./...
 	tests/software/run bin
 
 # gofumpt walks the directories, so it also sees untracked files and the module in tests/bench/peers. It skips generated
 # files. No file is excluded by the tag "long", so one pass with that tag checks them all.
-lint: ## gofumpt, vet, staticcheck, the import rules, and the Go API of earlier releases
+lint: timed ## gofumpt, vet, staticcheck, import rules, the Go API of earlier releases, and tests that no target runs
+	$(SUITE) check $(QUICK_PARTS) $(PARTS)
 	@bad=$$($(TOOL) gofumpt -l $(SOURCES)) || exit 1; \
 	[ -z "$$bad" ] || { printf 'run gofumpt -w on:\n%s\n' "$$bad"; exit 1; }
 	$(GO) vet -tags long ./...

@@ -32,7 +32,7 @@ func TestEveryAcknowledgedWriteSurvives(t *testing.T) {
 	writeAmongFaults(t, c, trees, 2*time.Minute)
 }
 
-// fixedRounds is the number of faults in CI. It is no time, so that a slow machine meets the same faults.
+// fixedRounds is the number of faults without DC_LONG. It is no time, so a slow machine meets the same faults.
 const fixedRounds = 4
 
 // writeAmongFaults takes the given time in the long form.

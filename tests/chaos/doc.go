@@ -10,7 +10,7 @@
 //
 // Both also run with `writeback on`, beside tests that a node's crash then leaves a prefix of its changes.
 //
-// CI runs four rounds of faults from a fixed seed. DC_LONG=1 draws a new seed, runs for minutes, and cuts the
+// A test has four rounds of faults from a fixed seed. DC_LONG=1 draws a new seed, runs for minutes, and cuts the
 // power more often. DC_CHAOS_TIME says for how long, DC_CHAOS_SEED repeats a schedule of faults (not the interleaving),
 // and DC_CHAOS_TREES names the trees (default all: kv lock topics data).
 package chaos

@@ -14,7 +14,7 @@ import (
 
 var long = os.Getenv("DC_LONG") != ""
 
-// fixedSeed is the seed of CI. Its first rounds have each kind of fault, two victims and a long absence.
+// fixedSeed is the default seed. Its first rounds have each kind of fault, two victims and a long absence.
 const fixedSeed = 13
 
 // seed and random belong to the one test of this process. Any goroutine may use random.

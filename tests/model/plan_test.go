@@ -41,7 +41,7 @@ var (
 	}
 )
 
-// ciSeeds are those of CI.
+// ciSeeds are those of make test-all. tests/internal/suite reads them from this line.
 var ciSeeds = []uint64{31, 32, 74}
 
 const faultsPerRun = 6
