@@ -271,7 +271,7 @@ func TestNoVagueRoomNames(t *testing.T) {
 		if err != nil || !d.IsDir() {
 			return err
 		}
-		if strings.HasPrefix(d.Name(), ".") && d.Name() != "." && d.Name() != ".." {
+		if path == "../../bin" || strings.HasPrefix(d.Name(), ".") && d.Name() != "." && d.Name() != ".." {
 			return fs.SkipDir
 		}
 		if slices.Contains([]string{"util", "utils", "common", "helpers", "types", "manager"}, d.Name()) {

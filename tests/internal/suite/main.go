@@ -23,7 +23,7 @@ func main() {
 	}
 }
 
-var errUsage = errors.New("usage: suite run PART COMMAND... | list | omitted | check PART... | fuzz TIME COMMAND...")
+var errUsage = errors.New("usage: suite run PART COMMAND | list | omitted | check PART... | fuzz TIME COMMAND")
 
 func dispatch(args []string) error {
 	if len(args) == 0 {
