@@ -7,6 +7,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"os"
+	"path"
 	"strings"
 	"testing"
 
@@ -238,9 +239,10 @@ func TestDamagedOrChangedInputFails(t *testing.T) {
 func FuzzInputList(f *testing.F) {
 	f.Add("a\r\n../../b\n")
 	f.Add("/dc/data/a\x00b")
+	f.Add("../0") // ".." stays in the name, since d may be a symbolic link
 	f.Fuzz(func(t *testing.T, list string) {
 		_ = readList(strings.NewReader(list), "/dc/data/d", func(name string) error {
-			if !strings.HasPrefix(name, "/dc/data/") || strings.Contains(name, "/../") {
+			if !strings.HasPrefix(name, "/dc/data/") || !strings.HasPrefix(path.Clean(name), "/dc/data/") {
 				t.Errorf("got %q", name)
 			}
 			return nil
