@@ -163,7 +163,7 @@ test-gate: deps build timed ## those of them that gate a landing: tests/gate.lis
 	@$(call parts,$(PARTS))
 
 fuzz: timed ## every fuzz target in turn; they share the time that FOR says
-	@$(SUITE) fuzz '$(FOR)' $(TEST)
+	@$(SUITE) fuzz '$(FOR)' $(TEST) -parallel $$(nproc)
 
 release-check: deps ## all that a release needs; it records what has passed at this commit, and resumes (needs root)
 	@[ "$$(id -u)" = 0 ] || { echo "make release-check needs root" >&2; exit 1; }

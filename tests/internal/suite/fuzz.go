@@ -42,11 +42,22 @@ func (t *test) fuzz(length time.Duration, command []string) error {
 		cmd := exec.Command(command[0], command[1:]...)
 		cmd.Args = append(cmd.Args, "-tags="+t.tag, "-run=^$", "-fuzz=^"+t.name+"$", "-fuzztime="+length.String(), ".")
 		cmd.Dir, cmd.Stdout, cmd.Stderr = t.dir, io.MultiWriter(os.Stdout, &out), os.Stderr
-		if err := cmd.Run(); err != nil || strings.Contains(out.String(), "execs: ") {
+		err := cmd.Run()
+		if onlyTimeRanOut(out.String()) {
+			fmt.Println("fuzz: that is only the end of its time; no input has failed")
+			err = nil
+		}
+		if err != nil || strings.Contains(out.String(), "execs: ") {
 			return err
 		}
 		if length >= maxReplayTime {
 			return fmt.Errorf("it has not begun to fuzz in %v", length)
 		}
 	}
+}
+
+// onlyTimeRanOut recognizes a race in internal/fuzz of Go 1.26. If its coordinator sees the end of -fuzztime before the
+// workers' context does, it reports that end as an error. That would also hide an input that was being minimized.
+func onlyTimeRanOut(output string) bool {
+	return strings.Contains(output, "s)\n    context deadline exceeded\nFAIL\n") && !strings.Contains(output, "minimizing")
 }

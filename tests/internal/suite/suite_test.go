@@ -181,6 +181,19 @@ func TestFuzzTargetsShareTheTimeAndGoOnAfterAFailure(t *testing.T) {
 	}
 }
 
+func TestTheEndOfTheTimeForFuzzingIsNoFailure(t *testing.T) {
+	const head, tail = "--- FAIL: FuzzA (1.06s)\n    ", "context deadline exceeded\nFAIL\n"
+	for output, want := range map[string]bool{
+		head + tail:                   true,
+		head + "a_test.go:7: " + tail: false,
+		"fuzz: minimizing 30-byte failing input file\n" + head + tail: false,
+	} {
+		if got := onlyTimeRanOut(output); got != want {
+			t.Errorf("%q: got %v, want %v", output, got, want)
+		}
+	}
+}
+
 func FuzzParseGate(f *testing.F) {
 	f.Add("run ...\nomit fs TestA A=b # why\n")
 	f.Fuzz(func(t *testing.T, text string) {
