@@ -35,6 +35,8 @@ type CloneSpec struct {
 	Writers *Writers
 	// Empty says that reading without having written is a request too (a watch without conditions). Otherwise that reads Usage.
 	Empty bool
+	// Ends is for the answer to that request, and means what it does in a [StreamSpec].
+	Ends bool
 	// Usage is the text that tells how to use the file, with a final newline.
 	Usage string
 	// Max is the largest request; 0 means dc.MaxSpecBytes.

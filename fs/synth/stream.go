@@ -15,6 +15,8 @@ type StreamSpec struct {
 	// Repeatable says that opening the file again is as good while nothing has been read, and that the stream ends soon
 	// once it has begun. It then outlives a restart without a [Position].
 	Repeatable bool
+	// Ends says that reading it changes nothing, and ends without waiting for an event. Only then is it listed.
+	Ends bool
 }
 
 // Stream is a file that is read as it happens: a read blocks until there is something (O_NONBLOCK: EAGAIN), a signal interrupts
