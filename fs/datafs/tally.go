@@ -33,7 +33,7 @@ func (f *FS) tallyFile(key string, dir file.Ino, form func([]synth.Pair) []byte)
 		}
 		return &tallySource{Tallier: tallier, who: who, form: form, disk: disk}, nil
 	}
-	return synth.Stream(key, synth.StreamSpec{Open: open, Repeatable: true})
+	return synth.Stream(key, synth.StreamSpec{Open: open, Repeatable: true, Ends: true})
 }
 
 type tallySource struct {

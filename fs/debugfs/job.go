@@ -21,13 +21,20 @@ func (j *job) files() []synth.Named {
 		{Name: "ctl", Node: synth.Ctl(j.key("ctl"), synth.CtlSpec{Attr: j.owned(0o600), Commands: j.verbs()})},
 		j.report("status", j.status(synth.StatusText)),
 		j.report("status.json", j.status(synth.StatusJSON)),
-		j.report("stacks", j.stacks(stacks.Report.Text)),
-		j.report("stacks.json", j.stacks(stacks.Report.JSON)),
+		j.stacksFile("stacks", stacks.Report.Text),
+		j.stacksFile("stacks.json", stacks.Report.JSON),
 		{Name: "cores", Node: coresDir{j}},
 		j.report("waits", j.waits),
 		j.report("waits.json", j.waitsJSON),
 		j.whenFile(),
 	}
+}
+
+// stacksFile is not listed, because a read samples every running thread of the job and traces every stopped one.
+func (j *job) stacksFile(name string, format func(stacks.Report) []byte) synth.Named {
+	file := j.report(name, j.stacks(format))
+	file.Hidden = true
+	return file
 }
 
 func (j *job) verbs() []synth.Command {

@@ -58,6 +58,9 @@ func (workFile) Reopenable() bool { return true }
 
 func (d workDir) Key() string { return d.file.Key() + "/" }
 
+// Unlisted implements synth.Unlister: a task that copies /dc/jobs would go on to copy its copy.
+func (d workDir) Unlisted(ctx context.Context) bool { return d.file.task.job.isCaller(ctx) }
+
 func (d workDir) Attr(context.Context) (synth.Attr, error) {
 	a := d.file.task.job.owned(0o500)
 	a.IsDir = true

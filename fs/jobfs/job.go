@@ -35,14 +35,14 @@ func (r *room) job(record *work.Job, inRuns bool) synth.Dir {
 	spec := j.version(k+"/spec", 0, specText)
 	children := append(synth.StatusFiles("status", k+"/status", j.status), []synth.Named{
 		{Name: "ctl", Node: synth.Ctl(k+"/ctl", synth.CtlSpec{Path: base + "/" + record.Name + "/ctl", Attr: j.owned(0o644), Commands: j.verbs()})},
-		{Name: "events", Node: stream(k+"/events", synth.Attr{}, j.events)},
+		{Name: "events", Node: stream(j, k+"/events", synth.Attr{}, j.events)},
 		{Name: "log", Node: j.log(k + "/log")},
 		{Name: "ps", Node: table(k+"/ps", "task state node pid attempt version ready exit started reason", j.ps)},
-		{Name: "results", Node: stream(k+"/results", j.owned(0o400), j.results)},
+		{Name: "results", Node: stream(j, k+"/results", j.owned(0o400), j.results)},
 		{Name: "spec.yaml", Node: j.version(k+"/spec.yaml", 0, specYAML)},
 		{Name: "tasks", Node: numbered{synth.Static(k + "/tasks"), true, j.listTasks, j.findTask}},
 		{Name: "versions", Node: numbered{synth.Static(k + "/versions"), false, j.listVersions, j.findVersion}},
-		{Name: "wait", Node: stream(k+"/wait", synth.Attr{}, j.wait)},
+		{Name: "wait", Node: stream(j, k+"/wait", synth.Attr{}, j.wait)},
 		{Name: "warnings", Node: j.version(k+"/warnings", 0, specWarnings)},
 		{Name: "why", Node: value(k+"/why", j.why)},
 	}...)
@@ -62,6 +62,12 @@ func (j *job) Attr(context.Context) (synth.Attr, error) {
 	a := j.owned(0o755)
 	a.IsDir = true
 	return a, nil
+}
+
+// isCaller tells whether one of the job's own tasks is asking.
+func (j *job) isCaller(ctx context.Context) bool {
+	who, _ := dc.PrincipalOf(ctx)
+	return who.Job == j.record.Name && !j.record.Ended()
 }
 
 func (j *job) status(ctx context.Context) ([]synth.Pair, error) {

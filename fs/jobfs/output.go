@@ -28,6 +28,7 @@ type growing interface {
 // A window shows a growing as a file that begins with what was kept when it was looked up, and from then on only grows: `tail -f` follows it however
 // much is dropped meanwhile. So each look-up is an inode of its own.
 type window struct {
+	job  *job
 	key  string
 	attr synth.Attr
 	of   growing
@@ -40,6 +41,9 @@ var _ synth.Parallel = (*window)(nil)
 
 func (w *window) Key() string    { return w.key }
 func (w *window) Parallel() bool { return true }
+
+// Unlisted implements synth.Unlister: a task that prints what it finds in its own output would never get to the end.
+func (w *window) Unlisted(ctx context.Context) bool { return w.job.isCaller(ctx) }
 
 func (w *window) Attr(ctx context.Context) (synth.Attr, error) {
 	span, err := w.of.span(ctx)
@@ -138,7 +142,7 @@ func (w *window) read(ctx context.Context, dst []byte, off int64) (n int, err er
 }
 
 func (j *job) log(key string) synth.Node {
-	return &window{key: key, attr: j.owned(0o400), of: &jobLog{room: j.room, run: max(j.id, j.record.Child)}}
+	return &window{job: j, key: key, attr: j.owned(0o400), of: &jobLog{room: j.room, run: max(j.id, j.record.Child)}}
 }
 
 // jobLog is of a cron job that of its latest run.
@@ -159,7 +163,7 @@ func (l *jobLog) read(ctx context.Context, dst []byte, off int64) (int, error) {
 }
 
 func (t task) output(key string, stream work.Look_At) synth.Node {
-	return &window{key: key, attr: t.job.owned(0o400), of: &taskOutput{task: t, stream: stream}}
+	return &window{job: t.job, key: key, attr: t.job.owned(0o400), of: &taskOutput{task: t, stream: stream}}
 }
 
 // A taskOutput is one stream of one attempt: the latest when it was first asked for.

@@ -19,8 +19,8 @@ func value(key string, read func(context.Context) ([]byte, error)) synth.File {
 }
 
 // stream is a file whose content next makes as it is read, from a position that it moves. It goes on through an
-// election or a restart: next is called again, and must go on where it was.
-func stream[P any](key string, attr synth.Attr, next func(context.Context, *P) ([]byte, error)) synth.File {
+// election or a restart: next is called again, and must go on where it was. It ends with the job j at the latest.
+func stream[P any](j *job, key string, attr synth.Attr, next func(context.Context, *P) ([]byte, error)) synth.File {
 	open := func(ctx context.Context, _ uint32) (synth.Source, error) {
 		at, _, err := synth.Resumed[P](ctx)
 		return synth.ResumablePages(func(ctx context.Context) ([]byte, error) {
@@ -32,7 +32,7 @@ func stream[P any](key string, attr synth.Attr, next func(context.Context, *P) (
 			return nil, ctx.Err()
 		}, synth.At(&at)), err
 	}
-	return synth.Stream(key, synth.StreamSpec{Attr: attr, Open: open})
+	return synth.Stream(key, synth.StreamSpec{Attr: attr, Open: open, Ends: j.record.Ended()})
 }
 
 // table is a file of a heading and the pages that next gives, up to an empty one.

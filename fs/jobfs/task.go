@@ -45,7 +45,7 @@ func (j *job) findTask(ctx context.Context, k string, index uint32) (synth.Node,
 		{Name: "stack", Node: t.sight(k+"/stack", work.Look_STACK)},
 		{Name: "stderr", Node: t.output(k+"/stderr", work.Look_STDERR)},
 		{Name: "stdout", Node: t.output(k+"/stdout", work.Look_STDOUT)},
-		{Name: "wait", Node: stream(k+"/wait", synth.Attr{}, t.wait)},
+		{Name: "wait", Node: stream(j, k+"/wait", synth.Attr{}, t.wait)},
 	}...)...), nil
 }
 
@@ -110,10 +110,11 @@ func (t task) line(key string, word func(*work.Task, string) any) synth.File {
 
 // sight is asked of the node when it is read, not when it is listed.
 func (t task) sight(key string, at work.Look_At) synth.File {
-	return synth.Stream(key, synth.StreamSpec{Attr: t.job.owned(0o400), Open: func(ctx context.Context, _ uint32) (synth.Source, error) {
+	open := func(ctx context.Context, _ uint32) (synth.Source, error) {
 		sight, err := t.look(ctx, &work.Look{At: at})
 		return synth.Bytes(sight.GetData()), err
-	}})
+	}
+	return synth.Stream(key, synth.StreamSpec{Attr: t.job.owned(0o400), Open: open, Ends: true})
 }
 
 func (t task) status(ctx context.Context) ([]synth.Pair, error) {

@@ -16,7 +16,7 @@ type Named struct {
 	Hidden bool // found by name, never listed: ".dc"
 }
 
-// Static is a directory with children that never change, mode 0755, owned by root.
+// Static is a directory with children that never change, mode 0755, owned by root. It heeds an [Unlister].
 func Static(key string, children ...Named) Dir {
 	d := &staticDir{key: key, children: slices.Clone(children)}
 	sort.Slice(d.children, func(i, j int) bool { return d.children[i].Name < d.children[j].Name })
@@ -54,7 +54,7 @@ func (d *staticDir) List(ctx context.Context, after string, limit int) ([]DirEnt
 	var out []DirEntry
 	for ; i < len(d.children) && len(out) < limit; i++ {
 		c := d.children[i]
-		if c.Hidden {
+		if !c.listed(ctx) {
 			continue
 		}
 		_, isDir := c.Node.(Dir)

@@ -126,6 +126,10 @@ func (c group) children() synth.Dir {
 	)
 }
 
+// Unlisted implements synth.Unlister: a read takes messages.
+func (readerFile) Unlisted(context.Context) bool  { return true }
+func (consumeFile) Unlisted(context.Context) bool { return true }
+
 func (c group) stat(ctx context.Context) ([]synth.Pair, error) {
 	g, err := c.store.Group(ctx, c.d, c.name)
 	if err != nil {

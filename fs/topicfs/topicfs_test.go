@@ -95,7 +95,7 @@ func TestALogIsAFileThatEveryNodeAppendsTo(t *testing.T) {
 	a.expect(t, `mkdir orders; ls`, `orders`)
 	a.refuse(t, `mkdir orders`, `File exists`)
 	b.expect(t, `ls orders; ls -a orders | grep -c .dc; ls orders/.dc orders/p orders/p/0`,
-		"groups\nlog\np\ntail\n0\norders/.dc:\nctl\nfetch\npartitions\nproduce\nstat\nstat.json\n\norders/p:\n0\n\norders/p/0:\nlog")
+		"groups\nlog\np\n0\norders/.dc:\nctl\nfetch\npartitions\nproduce\nstat\nstat.json\n\norders/p:\n0\n\norders/p/0:\nlog")
 	a.expect(t, `echo "order 1" >> orders/log; printf 'order 2\norder 3' >> orders/log; cat orders/log`, "order 1\norder 2\norder 3")
 	b.expect(t, `wc -lc < orders/log; tail -n 2 orders/log; grep -n 2 orders/log; head -c 7 orders/p/0/log; stat -c %s orders/log`,
 		"3 24\norder 2\norder 3\n2:order 2\norder 124")

@@ -21,6 +21,9 @@ type liveFile struct {
 func (f *liveFile) Key() string    { return liveKey }
 func (f *liveFile) Question() bool { return true }
 
+// Unlisted implements synth.Unlister: a read starts a trace.
+func (f *liveFile) Unlisted(context.Context) bool { return true }
+
 func (f *liveFile) Attr(context.Context) (synth.Attr, error) { return synth.Attr{Mode: 0o666}, nil }
 
 func (f *liveFile) Open(context.Context, uint32) (synth.Handle, error) {

@@ -48,7 +48,7 @@ func slowFile(s *trace.Service, name string, asJSON bool) synth.Node {
 
 func slowQuery(s *trace.Service, mount string) synth.Node {
 	return synth.Clone(key+"/.dc/slow", synth.CloneSpec{
-		Empty: true, Question: true, Max: trace.MaxFilterBytes,
+		Empty: true, Ends: true, Question: true, Max: trace.MaxFilterBytes,
 		Commit: func(ctx context.Context, request []byte) (synth.Source, error) {
 			f, err := trace.ParseFilter(request, mount)
 			if err != nil {
