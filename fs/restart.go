@@ -126,6 +126,7 @@ func (s *service) resume(saved *savedService, records *handover.Section, of *han
 	if saved != nil {
 		r.Saved = &saved.Synth
 	}
+	s.synth.Attach(s.connection.send)
 	s.synth.Resume(r)
 	if data, ok := s.data.(suspender); ok {
 		data.Resume(cmp.Or(saved, &savedService{}).Data, of.Resuming())

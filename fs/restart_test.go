@@ -233,8 +233,8 @@ func TestAfterACrashOnlyWhatLostNothingGoesOn(t *testing.T) {
 	r.want(`dd bs=9 count=1 status=none <&4`, "1")
 	r.restart(true, nil)
 	r.want(`dd bs=9 count=1 status=none <&3; /bin/pwd; ls /dev/fd/6/`, "1\n"+r.m.Path()+"/t/a/b\nb")
-	r.want(`head -n 1 <&4`, "~Stale file handle")
-	r.want(`head -n 1 <&5`, "~Stale file handle")
+	r.want(`sh -c 'head -n 1 <&4'`, "~Stale file handle") // bash crashes if it cannot examine its input
+	r.want(`sh -c 'head -n 1 <&5'`, "~Stale file handle")
 	r.want(`flock -n $T/counter echo free`, "free")
 }
 

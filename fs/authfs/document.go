@@ -102,6 +102,17 @@ type documentHandle struct {
 	settled chan struct{} // not nil from a close that may not be the last until the commit
 }
 
+// Content implements synth.WholeReader.
+func (h *documentHandle) Content(ctx context.Context) ([]byte, error) {
+	content, err := h.d.Read(ctx)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if err == nil && !bytes.HasPrefix(content, h.seen) {
+		return nil, dc.Invalid
+	}
+	return content, err
+}
+
 func (h *documentHandle) Read(ctx context.Context, dst []byte, off int64) (_ int, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -91,6 +91,12 @@ func (h *handle) Read(ctx context.Context, dst []byte, off int64) (int, error) {
 	return n, cmp.Or(err, h.usable())
 }
 
+// Content fails as Read does.
+func (h *handle) Content(ctx context.Context) ([]byte, error) {
+	content, err := h.Handle.Content(ctx)
+	return content, cmp.Or(h.usable(), err)
+}
+
 // Flush also tells close(2) of a lost lock.
 func (h *handle) Flush(ctx context.Context) error { return cmp.Or(h.Handle.Flush(ctx), h.usable()) }
 

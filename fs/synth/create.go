@@ -43,9 +43,12 @@ func (s *Server) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, 
 		return fuse.OK
 	}
 	return s.create(cancel, in, name, func(f createdFile) {
-		out.EntryOut = fuse.EntryOut{NodeId: s.remember(f.Node, f.place)}
+		out.EntryOut = fuse.EntryOut{}
 		s.fill(&out.Attr, f.Key(), f.attr)
-		s.opened(f.handle, f.by, out.NodeId, f.Key(), &in.InHeader, in.Flags, &out.OpenOut)
+		out.NodeId = s.rememberFile(f.Node, f.place, &out.Attr, in.Pid)
+		o := newOpen(f.handle, f.by, out.NodeId, f.Key(), &in.InHeader, in.Flags)
+		o.user = s.addUser(o.node, &in.InHeader, in.Flags, false)
+		s.opened(o, &out.OpenOut)
 		s.expectCheck(out.NodeId, in.Pid)
 	})
 }

@@ -53,6 +53,7 @@ func (s *Server) commit(cancel <-chan struct{}, c *creation) {
 		e := c.entry
 		o := newOpen(f.handle, f.by, c.node, e.key, &c.in.InHeader, c.in.Flags)
 		o.number, o.deferred = c.handle, true
+		o.user = s.addUser(c.node, &c.in.InHeader, c.in.Flags, false)
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.handles[o.number] = o

@@ -81,7 +81,7 @@ func (s *Server) setFence(h *fuse.InHeader, value []byte) error {
 	var of []*open
 	e := s.nodes[h.NodeId]
 	for _, o := range s.handles {
-		parallel := e != nil && !e.shared && e.key == o.key // each look-up of such a file has an id of its own
+		parallel := e != nil && e.key == o.key // a file can have several ids
 		if (o.node == h.NodeId || parallel) && o.writes {
 			of = append(of, o)
 		}

@@ -28,29 +28,46 @@ func (s *Server) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut
 	if err != nil {
 		return s.door.Status(ctx, err)
 	}
-	h, err := f.Open(ctx, in.Flags)
+	user := s.admit(in, n)
+	if user == nil {
+		return fuse.Status(unix.ESTALE)
+	}
+	h, err := openAndTruncate(ctx, f, in.Flags)
 	if err != nil {
+		user.release()
 		return s.door.Status(ctx, err)
 	}
-	_, heeds := h.(Resizer)
-	if t, ok := n.(Truncater); ok && !heeds && in.Flags&unix.O_TRUNC != 0 { // FUSE_ATOMIC_O_TRUNC: no SETATTR follows
-		if err := t.Truncate(ctx, 0, h); err != nil {
-			h.Release()
-			return s.door.Status(ctx, err)
-		}
+	user.setHandle(h)
+	if in.Flags&unix.O_TRUNC == 0 { // or the kernel is about to set the size, and the first write raises it
+		s.raise(in.NodeId, user.inode)
 	}
-	s.opened(h, by, in.NodeId, n.Key(), &in.InHeader, in.Flags, out)
+	o := newOpen(h, by, in.NodeId, n.Key(), &in.InHeader, in.Flags)
+	o.user = user
+	s.opened(o, out)
 	return fuse.OK
 }
 
+func openAndTruncate(ctx context.Context, f File, flags uint32) (Handle, error) {
+	h, err := f.Open(ctx, flags)
+	if err != nil {
+		return nil, err
+	}
+	_, heeds := h.(Resizer)
+	if t, ok := f.(Truncater); ok && !heeds && flags&unix.O_TRUNC != 0 { // FUSE_ATOMIC_O_TRUNC: no SETATTR follows
+		if err := t.Truncate(ctx, 0, h); err != nil {
+			h.Release()
+			return nil, err
+		}
+	}
+	return h, nil
+}
+
 // opened tells the kernel of a handle. Direct I/O keeps reads fresh whatever size the kernel believes; a stream has no positions either.
-func (s *Server) opened(
-	h Handle, by *Opener, node uint64, key string, in *fuse.InHeader, flags uint32, out *fuse.OpenOut,
-) {
-	fh, o := s.addHandle(h, by, node, key, in, flags)
+func (s *Server) opened(o *open, out *fuse.OpenOut) {
+	s.addHandle(o)
 	s.record(o)
-	*out = fuse.OpenOut{Fh: fh, OpenFlags: fileOpenFlags}
-	if o.stream && o.replay == nil && !ownsOffsets(h) {
+	*out = fuse.OpenOut{Fh: o.number, OpenFlags: fileOpenFlags}
+	if o.stream && o.replay == nil && !ownsOffsets(o.h) {
 		out.OpenFlags |= fuse.FOPEN_NONSEEKABLE | fuse.FOPEN_STREAM
 	}
 }
@@ -75,6 +92,16 @@ func (s *Server) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse
 	if err != nil {
 		return nil, s.door.Status(ctx, err)
 	}
+	buf = buf[:min(len(buf), int(in.Size))]
+	if s.kernel != nil && o.isCopy(in) {
+		n, st := s.readPages(ctx, o, r, in, buf)
+		if st != fuse.OK {
+			return nil, st
+		}
+		return fuse.ReadResultData(buf[:n]), fuse.OK
+	}
+	o.user.read()
+	s.raise(o.node, o.user.inode)
 	if o.stream {
 		unblock, err := s.door.block("read")
 		if err != nil {
@@ -85,7 +112,6 @@ func (s *Server) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse
 			ctx = withNonBlocking(ctx)
 		}
 	}
-	buf = buf[:min(len(buf), int(in.Size))]
 	if o.replay != nil {
 		r = o.replay
 	}
@@ -125,6 +151,8 @@ func (s *Server) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (u
 	if o.replay != nil {
 		o.replay.reset()
 	}
+	o.user.write(int64(in.Offset)+int64(n), in.Pid)
+	s.raise(o.node, o.user.inode)
 	return uint32(n), fuse.OK
 }
 
@@ -138,6 +166,7 @@ func (s *Server) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 		return st
 	}
 	defer s.record(o)
+	o.user.flush(in.Pid)
 	ctx, done, refused := o.by.Context(nil, &in.InHeader, dc.OpTimeout)
 	defer done()
 	if refused != nil {
@@ -169,6 +198,7 @@ func (s *Server) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 		s.forgetLost(in.Fh)
 		return
 	}
+	o.user.release()
 	if c, ok := o.h.(Closer); ok {
 		// A release names no caller; an error is the opener's.
 		ctx, done, refused := o.by.Context(nil, &in.InHeader, dc.OpTimeout)

@@ -192,6 +192,7 @@ func (s *Server) lock(ctx context.Context, o *open, in *fuse.LkIn, wait bool) fu
 }
 
 func (o *open) beforeLock(ctx context.Context) error {
+	o.user.endCopy()
 	if h, ok := o.h.(LockObserver); ok {
 		return h.BeforeLock(o.fenced(ctx))
 	}

@@ -69,8 +69,9 @@ func (s *Server) entry(ctx context.Context, n Node, at place, out *fuse.EntryOut
 		}
 		return s.door.Status(ctx, err)
 	}
-	*out = fuse.EntryOut{NodeId: s.remember(n, at)}
+	*out = fuse.EntryOut{}
 	s.fill(&out.Attr, n.Key(), a)
+	out.NodeId = s.rememberFile(n, at, &out.Attr, threadOf(ctx))
 	out.SetAttrTimeout(a.ttl())
 	return fuse.OK
 }
@@ -109,7 +110,11 @@ func (s *Server) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.A
 	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
 	s.observeCheck(ctx, &in.InHeader)
-	return s.attr(ctx, &in.InHeader, out, stat)
+	st := s.attr(ctx, &in.InHeader, out, stat)
+	if st == fuse.OK {
+		s.showAttr(ctx, &in.InHeader, &out.Attr, in.Flags()&fuse.FUSE_GETATTR_FH != 0)
+	}
+	return st
 }
 
 func stat(n Node, ctx context.Context) (Attr, error) {
@@ -131,6 +136,9 @@ func (s *Server) attr(
 		return s.door.Status(ctx, err)
 	}
 	s.fill(&out.Attr, t.Key(), a)
+	if a.content != nil {
+		s.showContent(h, *a.content)
+	}
 	if ttl := a.ttl(); ttl > 0 { // the mount has set that of the root
 		out.SetTimeout(ttl)
 	}
@@ -157,6 +165,7 @@ func (s *Server) Statx(cancel <-chan struct{}, in *fuse.StatxIn, out *fuse.Statx
 	if st := s.attr(ctx, &in.InHeader, &a, stat); st != fuse.OK {
 		return st
 	}
+	s.showAttr(ctx, &in.InHeader, &a.Attr, false)
 	when := fuse.SxTime{Sec: a.Mtime, Nsec: a.Mtimensec}
 	out.Statx = fuse.Statx{
 		Mask: unix.STATX_BASIC_STATS, Blksize: a.Blksize, Nlink: a.Nlink, Uid: a.Uid, Gid: a.Gid, Mode: uint16(a.Mode),
@@ -186,7 +195,11 @@ func (s *Server) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.A
 	if err != nil {
 		return s.door.Status(ctx, err)
 	}
-	return s.attr(ctx, &in.InHeader, out, Node.Attr)
+	if st = s.attr(ctx, &in.InHeader, out, Node.Attr); st == fuse.OK {
+		k, _ := s.inodeOf(in.NodeId)
+		k.tell(stampOf(&out.Attr), in.Pid)
+	}
+	return st
 }
 
 // beginSetAttr checks ftruncate(2) as a write through its descriptor, and all else by the node's path.

@@ -241,6 +241,8 @@ func (s *Server) resumeHandle(ctx context.Context, saved savedHandle) error {
 	caller := &fuse.InHeader{Caller: fuse.Caller{Owner: fuse.Owner{Uid: saved.UID}, Pid: saved.Thread}}
 	o := newOpen(h, by, saved.Node, t.Key(), caller, saved.Flags)
 	o.number, o.lockedAt, o.owners = saved.Number, saved.LockedAt, map[uint64]struct{}{}
+	o.user = s.addUser(saved.Node, caller, saved.Flags&^unix.O_TRUNC, saved.Unsized)
+	o.user.read()
 	o.fence.Store(saved.Fence)
 	o.locked.Store(saved.Locked)
 	o.locker.Store(saved.Locker)

@@ -41,6 +41,7 @@ type Server struct {
 	root               Dir
 	started            time.Time // the times of files that have none
 	locks              locktable.Table[string]
+	kernel             notifier
 	inheritance
 
 	mu         sync.Mutex
@@ -51,6 +52,7 @@ type Server struct {
 	dirs       map[uint64]*dirHandle
 	lastHandle uint64
 	completers completers
+	repeated   map[uint32]repeatedOpen // by thread
 	settling   []settling
 	unsettled  atomic.Int64 // len(settling), to skip mu
 
@@ -66,6 +68,7 @@ type entry struct {
 	shared  bool   // found through byKey
 	lookups uint64 // how many of them the kernel has not forgotten
 	isDir   bool
+	inode   kernelInode
 
 	creator  uint32    // see expectCheck
 	creation *creation // if it was deferred, and has not succeeded; node is nil then
@@ -78,6 +81,7 @@ type open struct {
 	number uint64
 	flags  uint32
 	by     *Opener
+	user   *inodeUser
 	key    string
 	stream bool
 	// nonBlocking is what open(2) said. What fcntl(2) says later does not count: the Go runtime sets O_NONBLOCK on whatever epoll takes, and
@@ -123,6 +127,7 @@ func NewServer(door *Door, root Dir) *Server {
 		handles:       make(map[uint64]*open),
 		creations:     make(map[uint64]*creation),
 		completers:    make(completers),
+		repeated:      make(map[uint32]repeatedOpen),
 		dirs:          make(map[uint64]*dirHandle),
 	}
 	door.server.firstHandle = door.server.lastHandle
@@ -221,11 +226,18 @@ func nodeID(key string) uint64 {
 
 // remember counts one more look-up of n and gives its id.
 func (s *Server) remember(n Node, at place) uint64 {
-	key := n.Key()
-	p, alone := n.(Parallel)
-	alone = alone && p.Parallel()
+	key, alone := n.Key(), isParallel(n)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	return s.rememberLocked(n, key, at, alone)
+}
+
+func isParallel(n Node) bool {
+	p, ok := n.(Parallel)
+	return ok && p.Parallel()
+}
+
+func (s *Server) rememberLocked(n Node, key string, at place, alone bool) uint64 {
 	id, ok := s.byKey[key]
 	if !ok || alone {
 		if id = nodeID(key); alone || s.nodes[id] != nil {
@@ -282,17 +294,13 @@ func newOpen(h Handle, by *Opener, node uint64, key string, in *fuse.InHeader, f
 	return o
 }
 
-func (s *Server) addHandle(
-	h Handle, by *Opener, node uint64, key string, in *fuse.InHeader, flags uint32,
-) (uint64, *open) {
-	o := newOpen(h, by, node, key, in, flags)
+func (s *Server) addHandle(o *open) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.lastHandle++
 	o.number = s.lastHandle
 	s.handles[o.number] = o
 	s.completers.add(o.number, o)
-	return o.number, o
 }
 
 func (s *Server) handle(fh uint64) (*open, bool) {

@@ -77,6 +77,7 @@ type savedHandle struct {
 	Lost     string `json:",omitempty"`
 	Harmless bool   `json:",omitempty"`
 
+	Unsized     bool      `json:",omitempty"` // the kernel's size has been raised
 	Settling    bool      `json:",omitempty"` // see [Settler]
 	Fence       *dc.Fence `json:",omitempty"`
 	Locked      bool      `json:",omitempty"`
@@ -212,7 +213,10 @@ func (o *open) save() savedHandle {
 }
 
 func (o *open) describe() savedHandle {
-	return savedHandle{Number: o.number, Node: o.node, Flags: o.flags, By: o.by.Save(), Thread: o.opener, UID: o.uid}
+	return savedHandle{
+		Number: o.number, Node: o.node, Flags: o.flags, By: o.by.Save(), Thread: o.opener, UID: o.uid,
+		Unsized: o.user.pageState().raised,
+	}
 }
 
 func (d *dirHandle) save(number uint64) savedDir {

@@ -36,6 +36,8 @@ type Attr struct {
 	Until time.Time
 	// Target, if set, makes it a symbolic link.
 	Target string
+
+	content *[]byte // that was made in order to know Size
 }
 
 // A Dir is a directory.

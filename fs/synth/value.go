@@ -1,9 +1,11 @@
 package synth
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -57,7 +59,7 @@ func (f *valueFile) Attr(ctx context.Context) (Attr, error) {
 		return a, err
 	}
 	data, err := f.s.Read(ctx)
-	a.Size = int64(len(data))
+	a.Size, a.content = int64(len(data)), &data
 	return a, err
 }
 
@@ -84,6 +86,35 @@ type valueHandle struct {
 	loaded  bool
 	image   []byte // what the writes of this handle have committed so far
 	crashed bool   // seen and image were lost, so only a call at offset 0 can go on
+
+	shown   []byte // whose size fstat(2) has shown before the first read
+	shownAt time.Time
+}
+
+func (h *valueHandle) noteStat(content []byte) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.shown, h.shownAt = content, time.Now()
+}
+
+// sizedLocked returns the content of a recent fstat(2) in place of one of another size. tar(1) and Node read exactly as
+// much as that has shown.
+func (h *valueHandle) sizedLocked(now []byte) []byte {
+	if len(h.shown) > 0 && len(h.shown) != len(now) && time.Since(h.shownAt) < firstReadWait {
+		return h.shown
+	}
+	return now
+}
+
+// Content implements [WholeReader].
+func (h *valueHandle) Content(ctx context.Context) ([]byte, error) {
+	data, err := h.f.s.Read(ctx)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if err == nil && (h.crashed || h.loaded && !bytes.HasPrefix(data, h.seen)) {
+		return nil, dc.Invalid
+	}
+	return h.sizedLocked(data), err
 }
 
 func (h *valueHandle) Read(ctx context.Context, dst []byte, off int64) (int, error) {
@@ -98,9 +129,11 @@ func (h *valueHandle) Read(ctx context.Context, dst []byte, off int64) (int, err
 		if err != nil {
 			return 0, err
 		}
-		seen = data
 		h.mu.Lock()
-		h.seen, h.loaded, h.crashed = data, true, false
+		if seen = data; len(dst) <= len(h.shown) {
+			seen = h.sizedLocked(data)
+		}
+		h.seen, h.loaded, h.crashed, h.shown = seen, true, false, nil
 		h.mu.Unlock()
 	}
 	return readAt(dst, seen, off), nil

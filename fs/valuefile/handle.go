@@ -91,9 +91,12 @@ type Handle struct {
 	writer writer
 
 	mu       sync.Mutex
-	seen     []byte // what reads see, from the last read at offset 0
+	seen     []byte // what reads see
 	loaded   bool
-	stats    []Version     // that stat(2) has shown between the open and the first read
+	stats    []Version // that stat(2) has shown between the open and the first read
+	ownStat  Version   // the last of those that the opener was shown
+	copies   bool      // sendfile(2) was tried before the first read
+	position position
 	settled  chan struct{} // not nil from what seems the last close until the value is emptied
 	closedAt time.Time     // when the opener closed its last copy of the descriptor
 	overlap  *overlap      // nil unless the descriptor has truncated the value
@@ -101,6 +104,7 @@ type Handle struct {
 
 var (
 	_ synth.Reader       = (*Handle)(nil)
+	_ synth.WholeReader  = (*Handle)(nil)
 	_ synth.Writer       = (*Handle)(nil)
 	_ synth.Resizer      = (*Handle)(nil)
 	_ synth.Syncer       = (*Handle)(nil)
@@ -154,66 +158,6 @@ func (m *Mount) newHandle(ctx context.Context, key string, s Store, flags uint32
 	return h
 }
 
-// Read sees one version of the value from a read at offset 0 to the next such read.
-func (h *Handle) Read(ctx context.Context, dst []byte, off int64) (int, error) {
-	h.mu.Lock()
-	seen, loaded, stats := h.seen, h.loaded, h.stats
-	h.mu.Unlock()
-	if off == 0 || !loaded {
-		v, err := h.fetch(ctx, stats)
-		if err != nil {
-			return 0, err
-		}
-		h.mount.remember(h.key, v)
-		if seen = sizedBy(stats, v, len(dst)).Data; h.hides(v) {
-			seen = nil
-		}
-		h.mu.Lock()
-		h.seen, h.loaded, h.stats = seen, true, nil
-		h.mu.Unlock()
-	}
-	if off >= int64(len(seen)) {
-		return 0, nil
-	}
-	return copy(dst, seen[off:]), nil
-}
-
-func (h *Handle) fetch(ctx context.Context, stats []Version) (Version, error) {
-	writer := h
-	if !h.holding.Load() {
-		caller := callerOf(ctx)
-		if writer = writerOf(h.mount.handles(h.key), caller, nil); writer != nil && !singleThreaded(caller) {
-			writer = nil // goroutines and thread pools use one thread for readers and writers
-		}
-	}
-	if writer != nil {
-		if err := writer.commitTruncation(ctx); err != nil {
-			return Version{}, err
-		}
-	}
-	ctx = client.WithWait(client.WithShortLease(ctx), writer == nil)
-	if n := len(stats); n > 0 && stats[n-1].Size > dc.SmallValueBytes { // do not fetch a large value twice
-		if v, err := h.store.Get(ctx, false); err != nil || v.Revision == stats[n-1].Revision {
-			return stats[n-1], err
-		}
-	}
-	return h.store.Get(ctx, true)
-}
-
-// sizedBy chooses the version for a first read. A program that asks for exactly the size that fstat(2) has just shown
-// it, as Node's readFile does in pieces of 512 KiB, will not read further, and would get a part of a longer value.
-func sizedBy(stats []Version, now Version, asked int) Version {
-	for _, v := range slices.Backward(stats) {
-		if int64(asked) == v.Size || asked == 512*dc.KiB && v.Size > 512*dc.KiB {
-			if now.Size > v.Size && now.Perm == v.Perm { // the reader was checked against now only
-				return v
-			}
-			break
-		}
-	}
-	return now
-}
-
 // hides reports whether v is the version that this descriptor has truncated.
 func (h *Handle) hides(v Version) bool {
 	return v.Revision != 0 && h.emptied.Load() == uint64(v.Revision)
@@ -239,11 +183,14 @@ func (h *Handle) statOf(revision dc.Revision) (Version, bool) {
 	return Version{}, false
 }
 
-func (h *Handle) noteStat(v Version) {
+func (h *Handle) noteStat(v Version, caller uint32) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.loaded {
 		return
+	}
+	if caller == h.opener {
+		h.ownStat = v
 	}
 	others := slices.DeleteFunc(slices.Clone(h.stats), func(o Version) bool { return o.Size == v.Size })
 	h.stats = append(others[max(0, len(others)-maxStats+1):], v)

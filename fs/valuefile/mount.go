@@ -92,7 +92,7 @@ func showTo(ctx context.Context, readers []*Handle, v Version, get Getter) Versi
 		v = fetched
 	}
 	for _, h := range readers {
-		h.noteStat(v)
+		h.noteStat(v, callerOf(ctx))
 	}
 	return v
 }

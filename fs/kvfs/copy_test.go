@@ -1,0 +1,98 @@
+package kvfs_test
+
+import (
+	"fmt"
+	"testing"
+
+	"missingos/fs/kvfs"
+	"missingos/tests/need"
+)
+
+// copyPrelude defines row, the path of one row, and writers, its paths on the same mount and on another.
+const copyPrelude = `
+import errno, fcntl, mmap, os, shutil, subprocess, sys, time
+row, writers, local = sys.argv[1], sys.argv[1:3], sys.argv[3]
+def put(path, value, how='>'):
+    subprocess.run(['sh', '-c', 'cat %s "$0"' % how, path], input=value, check=True)
+def send(fd, size=1 << 20, offset=None):
+    with open(local, 'w+b', 0) as out:
+        return os.pread(out.fileno(), os.sendfile(out.fileno(), fd, offset, size), 0)
+def cat(fd):  # as BusyBox does it
+    got = b''
+    try:
+        while part := send(fd): got += part
+    except OSError as e:
+        assert e.errno == errno.EINVAL, e
+        while part := os.read(fd, 4096): got += part
+    return got
+def same(got, *wanted):
+    assert got in wanted, (len(got), got[:40], [(len(w), w[:40]) for w in wanted])
+`
+
+func TestEveryWayToReadARowGivesOneValue(t *testing.T) {
+	need.Program(t, "python3")
+	dir, s := mount(t)
+	other := mountTree(t, kvfs.New(s))
+	expect(t, dir, "mkdir t", "")
+	for name, script := range map[string]string{
+		"unchanged": `
+for value in b'', b'short', os.urandom(300000):
+    put(row, value)
+    first, second = os.open(row, os.O_RDONLY), os.open(row, os.O_RDONLY)
+    same(send(first), value); same(send(second, offset=2), value[2:])
+    same(send(os.open(row, os.O_RDONLY)), value)
+    if value: same(mmap.mmap(os.open(row, os.O_RDONLY), 0, mmap.MAP_PRIVATE)[:], value)`,
+		"written-by-the-reader": `
+fd = os.open(row, os.O_RDWR | os.O_CREAT)
+os.write(fd, b'one'); same(send(fd, offset=0), b'one')`,
+		"replaced-before-the-copy": `
+for writer in writers:
+    for old, new in (b'limit=5', b'limit=1000000'), (b'limit=1000000', b'limit=5'):
+        put(writer, old); fd = os.open(row, os.O_RDONLY); put(writer, new)
+        same(cat(fd), old, new); os.close(fd)`,
+		"replaced-during-the-copy": `
+for writer in writers:
+    for size in 10, 400000, 600000:
+        old, new = os.urandom(400000), os.urandom(size)
+        put(writer, old); fd = os.open(row, os.O_RDONLY); start = send(fd, 5000); put(writer, new)
+        copy = 'import shutil, sys; shutil.copyfile(*sys.argv[1:])'
+        subprocess.run([sys.executable, '-Sc', copy, row, local], check=True)
+        same(open(local, 'rb').read(), new)
+        same(start + cat(fd), old); os.close(fd)`,
+		"about-to-be-replaced": `
+put(row, b'old'); before = os.open(row, os.O_RDONLY)
+writer = os.open(row, os.O_WRONLY | os.O_TRUNC)
+same(cat(before), b'old'); same(cat(os.open(row, os.O_RDONLY)), b'old')`,
+		"copied-again-after-fstat": `
+put(row, b'old'); fd = os.open(row, os.O_RDONLY); same(send(fd, offset=0), b'old')
+for writer, new in zip(writers * 2, (b'new', b'two', b'longer', b's')):
+    put(writer, new); same(send(fd, os.fstat(fd).st_size, 0), new)`,
+		"appended": `
+for writer in writers:
+    put(writer, b'1'); fd = os.open(row, os.O_RDONLY); same(os.read(fd, 9), b'1')
+    put(writer, b'2', '>>'); same(os.read(fd, 9), b'2'); same(os.read(fd, 9), b'')
+    put(writer, b'3', '>>'); same(os.read(fd, 9), b'3')
+    put(writer, b'4', '>>'); same(os.pread(fd, 9, 1), b'234')`,
+		"replaced-at-the-end": `
+put(row, b'old'); fd = os.open(row, os.O_RDONLY); same(os.read(fd, 9), b'old')
+put(writers[1], b'new value'); same(os.read(fd, 9) + os.read(fd, 9), b'')
+time.sleep(0.4); same(os.read(fd, 9), b' value')  # a program that keeps trying follows the file
+os.remove(row); same(os.read(fd, 9), b'')`,
+		"locked": `
+put(row, b'old'); fd = os.open(row, os.O_RDONLY); same(os.read(fd, 1), b'o')
+put(writers[1], b'new'); fcntl.flock(fd, fcntl.LOCK_SH); same(os.read(fd, 9), b'ew')
+put(writers[1], b'two'); same(os.pread(fd, 2, 1), b'wo')`,
+		"generated": `
+put(row, b'value'); control = os.path.dirname(row) + '/.dc/'
+for flags in os.O_RDWR, os.O_RDWR | os.O_TRUNC:
+    fd = os.open(control + 'scan', flags); os.write(fd, b'prefix=generated keys-only\n')
+    assert os.fstat(fd).st_size == os.stat(control + 'scan').st_size == 0
+    assert b'generated' in cat(fd)
+same(cat(os.open(control + 'ctl', os.O_RDONLY)), open(control + 'ctl', 'rb').read())`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			const run = "python3 -S - %s/t/%s %s/t/%[2]s %[4]s/local <<'END'%s%s\nEND"
+			expect(t, dir, fmt.Sprintf(run, dir, name, other, t.TempDir(), copyPrelude, script), "")
+		})
+	}
+}

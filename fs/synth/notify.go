@@ -1,0 +1,49 @@
+package synth
+
+import (
+	"encoding/binary"
+	"math"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+)
+
+// raisedSize is the kernel's size of an open file that shows the size 0. Its low 32 bits, which FIONREAD uses, are 0.
+const raisedSize = 1 << 40
+
+// A notifier writes notifications (linux/fuse.h) to a FUSE device. Unlike those that drop pages or names, none of these
+// waits for a lock that a request holds, so handlers may send them. It is nil without a kernel.
+type notifier func(message []byte) error
+
+// Attach must come before [Server.Resume] and the first request. send writes a message to the FUSE device.
+func (s *Server) Attach(send func(message []byte) error) { s.kernel = send }
+
+// send ignores errors, which mean that the kernel has forgotten the file or ended the connection.
+func (n notifier) send(code int32, body []byte) {
+	const headerBytes = 16
+	if n == nil {
+		return
+	}
+	message := make([]byte, headerBytes, headerBytes+len(body))
+	binary.NativeEndian.PutUint32(message, uint32(cap(message)))
+	binary.NativeEndian.PutUint32(message[4:], uint32(-code))
+	_ = n(append(message, body...))
+}
+
+func packed(words ...uint64) (body []byte) {
+	for _, w := range words {
+		body = binary.NativeEndian.AppendUint64(body, w)
+	}
+	return body
+}
+
+// raiseSize stores the last byte of a file of raisedSize. Its page does not become valid.
+func (n notifier) raiseSize(node uint64) {
+	body := binary.NativeEndian.AppendUint32(packed(node, raisedSize-1), 1)
+	n.send(fuse.NOTIFY_STORE_CACHE, append(body, 0, 0, 0, 0, 0)) // padding, and the byte
+}
+
+// dropAnswers keeps the kernel from applying the attributes of the answers that it is waiting for.
+func (n notifier) dropAnswers(node uint64) {
+	const noPages = math.MaxUint64 // a negative offset
+	n.send(fuse.NOTIFY_INVAL_INODE, packed(node, noPages, 0))
+}

@@ -1,0 +1,221 @@
+package synth
+
+import (
+	"context"
+	"maps"
+	"time"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc"
+)
+
+// A WholeReader is a [Reader] of a small content that is replaced as a whole. sendfile(2) and its like get one version
+// of it, or EINVAL, upon which programs fall back to read(2). Other files must only grow.
+type WholeReader interface {
+	// Content returns the present version, which the caller does not change. It has no effect on later reads. It fails
+	// with dc.Invalid if they would go on in another version.
+	Content(ctx context.Context) ([]byte, error)
+}
+
+// A statTarget is a handle that is told the content whose size fstat(2) has shown, before its first read.
+type statTarget interface {
+	noteStat(content []byte)
+}
+
+// A repeatedOpen has been answered with ESTALE, upon which the kernel looks the file up and opens it once more.
+type repeatedOpen struct {
+	key string
+	at  time.Time
+}
+
+// inodeOf returns the state of a node id, and whether all lookups of its file return that id.
+func (s *Server) inodeOf(id uint64) (_ *kernelInode, shared bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if e := s.nodes[id]; e != nil {
+		return &e.inode, e.shared
+	}
+	return new(kernelInode), false
+}
+
+// rememberFile is [Server.remember] for the answer to a thread with the attributes a. The file gets an inode of its own
+// if the usual one is needed for a copy, or has a raised size.
+func (s *Server) rememberFile(n Node, at place, a *fuse.Attr, thread uint32) uint64 {
+	if !a.IsRegular() {
+		return s.remember(n, at)
+	}
+	key, told, alone := n.Key(), stampOf(a), isParallel(n)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	alone = alone || s.repeated[thread].key == key
+	if usual := s.nodes[s.byKey[key]]; usual != nil && !alone {
+		if alone = !usual.inode.lookUp(told, thread); !alone {
+			return s.rememberLocked(n, key, at, false)
+		}
+	}
+	id := s.rememberLocked(n, key, at, alone)
+	s.nodes[id].inode.lookUp(told, thread)
+	return id
+}
+
+// admit adds the caller of an OPEN to the users of its inode. It returns nil if the open is to be repeated with an
+// inode of its own. The second try is always admitted, since a bind mount or /dev/fd/N leads to the same inode again.
+func (s *Server) admit(in *fuse.OpenIn, n Node) *inodeUser {
+	k, shared := s.inodeOf(in.NodeId)
+	// The kernel takes the offset of an append from its size, which must then be true.
+	key, unsized := n.Key(), !isValue(n) && in.Flags&(unix.O_WRONLY|unix.O_APPEND) == 0
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	_, repeats := s.repeated[in.Pid]
+	delete(s.repeated, in.Pid)
+	u := k.open(&in.InHeader, in.Flags, unsized, shared && !repeats && in.Pid != 0)
+	if u == nil {
+		maps.DeleteFunc(s.repeated, func(_ uint32, r repeatedOpen) bool { return time.Since(r.at) > 6*dc.OpTimeout })
+		s.repeated[in.Pid] = repeatedOpen{key, time.Now()}
+	}
+	return u
+}
+
+// addUser is [Server.admit] for an open that cannot be repeated.
+func (s *Server) addUser(node uint64, h *fuse.InHeader, flags uint32, unsized bool) *inodeUser {
+	k, _ := s.inodeOf(node)
+	return k.open(h, flags, unsized, false)
+}
+
+// isValue tells a row or a lock file from a log, and from a content that is made for each reader.
+func isValue(n Node) bool {
+	_, trueSize := n.(Stater)
+	return trueSize && !isParallel(n)
+}
+
+// setHandle completes a user before the kernel knows of it.
+func (u *inodeUser) setHandle(h Handle) {
+	u.inode.mu.Lock()
+	defer u.inode.mu.Unlock()
+	u.shown, _ = h.(statTarget)
+}
+
+// raise makes the kernel ask for the content of a file of size 0.
+func (s *Server) raise(node uint64, k *kernelInode) {
+	if k.mustRaise() {
+		s.kernel.raiseSize(node)
+	}
+}
+
+// showAttr precedes the answer to a GETATTR or STATX. The caller always sees it, but the kernel's inode may not.
+func (s *Server) showAttr(ctx context.Context, h *fuse.InHeader, a *fuse.Attr, seeks bool) {
+	if !a.IsRegular() {
+		return
+	}
+	if k, _ := s.inodeOf(h.NodeId); k.getAttr(ctx, stampOf(a), h.Pid, seeks, dc.ReplacePause) {
+		s.raise(h.NodeId, k)
+		s.kernel.dropAnswers(h.NodeId)
+	}
+}
+
+// showContent gives the content whose size the caller of h is about to see to the descriptors that it has just opened.
+func (s *Server) showContent(h *fuse.InHeader, content []byte) {
+	k, _ := s.inodeOf(h.NodeId)
+	var users []*inodeUser
+	k.mu.Lock()
+	for _, u := range k.unused {
+		if u.shown != nil && u.uid == h.Uid {
+			users = append(users, u)
+		}
+	}
+	k.mu.Unlock()
+	for _, u := range users {
+		if sameProcess(u.opener, h.Pid) {
+			u.shown.noteStat(content)
+		}
+	}
+}
+
+// A pageState is what a read needs to know of an inodeUser.
+type pageState struct {
+	told          stamp
+	known, raised bool
+	mayBeEmpty    bool // and nobody else could keep the kernel from noticing that
+	copier        uint32
+}
+
+func (u *inodeUser) pageState() pageState {
+	k := u.inode
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return pageState{k.told, !k.toldAt.IsZero(), k.unsized > 0 && k.told.size == 0, !u.hasContent && k.opens == 1, u.copier}
+}
+
+// isCopy tells whether a READ comes from something other than read(2) that needs care. Since Linux 6.5 all of those
+// fill pages, and so have no lock owner.
+func (o *open) isCopy(in *fuse.ReadIn) bool {
+	if in.ReadFlags&fuse.READ_LOCKOWNER == 0 {
+		return true
+	}
+	if !splicesDirectly() {
+		return false
+	}
+	if o.stream { // the kernel would keep the pipe locked while this read waits, so nobody could read the last one
+		return in.Size%pageBytes == 0 && sendsToPipe(in.Pid)
+	}
+	_, whole := o.h.(WholeReader)
+	p := o.user.pageState()
+	likely := p.copier != 0 || in.Offset == 0 && int64(in.Size) <= max(p.told.size, spliceBytes)
+	return whole && !p.raised && likely && callOf(in.Pid).is(unix.SYS_COPY_FILE_RANGE)
+}
+
+// readPages answers such a READ. The kernel takes a short answer for the end of the file. EINVAL is not recorded as an
+// error, since programs expect it.
+func (s *Server) readPages(ctx context.Context, o *open, r Reader, in *fuse.ReadIn, dst []byte) (int, fuse.Status) {
+	p, off := o.user.pageState(), int64(in.Offset)
+	switch whole, isWhole := o.h.(WholeReader); {
+	case o.stream:
+		return 0, fuse.EINVAL
+	case p.raised:
+		if off == 0 && p.mayBeEmpty {
+			if n, err := r.Read(ctx, dst[:1], 0); n == 0 {
+				return 0, s.door.Status(ctx, err)
+			}
+			o.user.read()
+		}
+		return 0, fuse.EINVAL
+	case isWhole && p.known:
+		content, st := o.user.copied(in.Pid)
+		if st != fuse.OK && faults(in.Pid) { // a mapping follows the file, and would die of an error
+			break
+		}
+		if st == fuse.EINVAL {
+			content, st = s.beginCopy(ctx, o, whole, p.told, in.Pid)
+		}
+		return readAt(dst, content, off), st
+	}
+	n, err := readFull(ctx, r, dst, off, p.told.size)
+	return n, s.door.Status(ctx, err)
+}
+
+func (s *Server) beginCopy(
+	ctx context.Context, o *open, r WholeReader, before stamp, thread uint32,
+) ([]byte, fuse.Status) {
+	content, err := r.Content(ctx)
+	if err == dc.Invalid {
+		return nil, fuse.EINVAL
+	} else if err != nil {
+		return nil, s.door.Status(ctx, err)
+	}
+	t, _, _ := s.known(o.node)
+	o.user.beginCopy(content, before, isValue(t.Node))
+	o.user.joinCopy(content)
+	return o.user.copied(thread)
+}
+
+// readFull goes on after a short read that ends before size, because a reader may leave its error to the next call.
+func readFull(ctx context.Context, r Reader, dst []byte, off, size int64) (n int, err error) {
+	for {
+		m, err := r.Read(ctx, dst[n:], off+int64(n))
+		if n += m; err != nil || m == 0 || n == len(dst) || off+int64(n) >= size {
+			return n, err
+		}
+	}
+}

@@ -1,0 +1,74 @@
+package synth
+
+import (
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc"
+)
+
+const (
+	pageBytes = 4 * dc.KiB // or a multiple of it
+	// spliceBytes is the most that copy_file_range(2) reads at a time.
+	spliceBytes = 16 * pageBytes
+	// sleepTries is for how many milliseconds a caller is given to fall asleep in its request.
+	sleepTries = 50
+)
+
+// splicesDirectly tells whether the kernel is older than 6.5, in which splice(2) is like read(2) with direct I/O.
+var splicesDirectly = sync.OnceValue(func() bool {
+	var major, minor int
+	release, _ := os.ReadFile("/proc/sys/kernel/osrelease")
+	_, _ = fmt.Sscanf(string(release), "%d.%d", &major, &minor)
+	return major < 6 || major == 6 && minor < 5
+})
+
+// A systemCall has the words of /proc/TID/syscall: its number, which is -1 in a page fault, and its arguments.
+type systemCall []string
+
+// callOf returns the call in which a thread waits for the daemon, or nil if the daemon cannot see it.
+func callOf(thread uint32) systemCall {
+	for try := 0; try < sleepTries && thread != 0 && seesSyscalls(); try++ {
+		if line := syscallOf(thread); line != "" {
+			return strings.Fields(line)
+		}
+		if _, err := os.ReadFile(procPath(thread, "syscall")); err != nil {
+			break
+		}
+		time.Sleep(time.Millisecond)
+	}
+	return nil
+}
+
+func (c systemCall) is(number int) bool { return len(c) > 1 && c[0] == strconv.Itoa(number) }
+
+// faults tells whether a thread is known to be reading pages for a mapping.
+func faults(thread uint32) bool {
+	c := callOf(thread)
+	copies := c.is(unix.SYS_SENDFILE) || c.is(unix.SYS_SPLICE) || c.is(unix.SYS_COPY_FILE_RANGE)
+	return c != nil && !copies && !c.is(unix.SYS_FADVISE64)
+}
+
+// sendsToPipe tells whether a thread is known to be in a sendfile(2) whose target is a pipe.
+func sendsToPipe(thread uint32) bool {
+	c := callOf(thread)
+	if !c.is(unix.SYS_SENDFILE) {
+		return false
+	}
+	fd, _ := strconv.ParseUint(c[1], 0, 32)
+	var target unix.Statx_t // which may be a file of this mount, so its server must not be asked
+	path := procPath(thread, "fd/"+strconv.FormatUint(fd, 10))
+	err := unix.Statx(unix.AT_FDCWD, path, unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE, &target)
+	return err == nil && target.Mode&unix.S_IFMT == unix.S_IFIFO
+}
+
+func sameProcess(thread, other uint32) bool {
+	task := procPath(thread, "task/"+strconv.FormatUint(uint64(other), 10))
+	return thread != 0 && (thread == other || unix.Access(task, unix.F_OK) == nil)
+}
