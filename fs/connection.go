@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/internal/mounts"
+	"missingos/fs/synth"
 )
 
 // From linux/fuse.h.
@@ -29,6 +30,7 @@ const (
 	opCreate    = 35
 	opInterrupt = 36
 	opIoctl     = 39
+	opPoll      = 40
 	opTmpfile   = 51
 
 	cloneDevice = 0x8004e500 // FUSE_DEV_IOC_CLONE
@@ -44,8 +46,9 @@ type connection struct {
 	// connection has neither a thread nor a buffer.
 	blocks     bool
 	maxReaders int
-	rootID     uint32               // the caller with this uid or gid is root: see idMap
-	first      func(inherited bool) // see start; nil once it was called
+	rootID     uint32                              // the caller with this uid or gid is root: see idMap
+	first      func(inherited bool)                // see start; nil once it was called
+	poll       func(*synth.PollIn) (events uint32) // nil: go-fuse refuses the first POLL, and no other comes
 
 	served sync.WaitGroup
 	files  atomic.Int64  // that are open
@@ -190,6 +193,10 @@ func (c *connection) answer(request []byte) {
 	if h.Gid == c.rootID {
 		h.Gid = 0
 	}
+	if h.Opcode == opPoll && c.poll != nil {
+		c.answerPoll(h)
+		return
+	}
 	size := headerBytes
 	switch h.Opcode {
 	case opRead, opReadDir:
@@ -222,6 +229,22 @@ func (c *connection) answer(request []byte) {
 	if n > 0 {
 		_ = c.send(answer[:n]) // it fails if nobody waits for it any more
 	}
+	c.finish(h)
+}
+
+// answerPoll serves a request that go-fuse does not pass on.
+func (c *connection) answerPoll(h *fuse.InHeader) {
+	var m struct {
+		header    fuse.OutHeader
+		events, _ uint32
+	}
+	m.header = fuse.OutHeader{Length: uint32(unsafe.Sizeof(m)), Unique: h.Unique}
+	m.events = c.poll((*synth.PollIn)(unsafe.Pointer(h)))
+	_ = c.send(bytesOf(&m)) // it fails if nobody waits for it any more
+	c.finish(h)
+}
+
+func (c *connection) finish(h *fuse.InHeader) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.pending, h.Unique)

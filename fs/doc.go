@@ -19,5 +19,6 @@
 // same process owes it. Task drivers start a helper outside, which goes there by itself.
 //
 // Lock order: none of its own. What it does not do: it never touches its own mount (a daemon that waits for itself hangs), but for
-// one poll at the start, and it executes nothing but fusermount3, which ordinary users need to mount and unmount.
+// one poll at the start without Config.Poll, and it executes nothing but fusermount3, which ordinary users need to
+// mount and unmount.
 package fs

@@ -105,6 +105,9 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 	if err != nil {
 		return nil, dc.Errorf(dc.Internal, "mount", g.Job, "%v", err)
 	}
+	if m.cfg.Poll {
+		c.poll = d.synth.Poll
+	}
 	if !g.HasRange() {
 		c.rootID = g.RootID
 	}
@@ -124,6 +127,9 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 		s.loseDescriptor()
 	}
 	attach := func(inherited bool) {
+		if m.cfg.Poll && !inherited {
+			d.synth.ExpectPolls()
+		}
 		s.state.Crashed = inherited && state.Crashed
 		s.service.attach(m.device.settings(), inherited, s.state.Crashed)
 	}

@@ -60,6 +60,9 @@ type Config struct {
 	HostTimers func(pid uint32) *suspend.Timers
 	// Worker says that the node is a worker, whose daemon has no rights to files of its own.
 	Worker bool
+	// Poll makes poll(2) tell the truth about streams, on this mount and on those of tasks. The process must then
+	// never open one of their files with package os, whose POLL can stop the runtime that has to answer it.
+	Poll bool
 	// Spans records the requests of the mount and of tasks. Optional.
 	Spans *span.Recorder
 
@@ -139,7 +142,9 @@ func Mount(cfg Config) (*Mounted, error) {
 		m.device.remove()
 		return nil, dc.Errorf(dc.Internal, "mount", m.path, "%w", err)
 	}
-	m.own.connection = c
+	if m.own.connection = c; cfg.Poll {
+		c.poll = files.Poll
+	}
 	m.views.add(tree, traced)
 	if data, ok := cfg.Data.(recorder); ok {
 		data.KeepRecords(cfg.Table.Section(ownName + " data"))
@@ -158,7 +163,9 @@ func Mount(cfg Config) (*Mounted, error) {
 		log.Info("took the mount over", "path", m.path, "open_files_kept", saved != nil)
 		return m, nil
 	}
-	if err := refusePolls(m.path); err != nil {
+	if cfg.Poll {
+		files.ExpectPolls()
+	} else if err := refusePolls(m.path); err != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), dc.OpTimeout)
 		defer cancel()
 		return nil, errors.Join(dc.Errorf(dc.Internal, "mount", m.path, "%w", err), m.Unmount(ctx))

@@ -190,7 +190,7 @@ func serve(ctx context.Context, args []string, stderr io.Writer) error {
 	return runService(ctx, *delegated, node.Config{
 		Dir: f.dir, Listen: f.listen, Mount: f.mount, NoMount: *noMount, Metrics: *metrics, ReserveBytes: reserveBytes, DeadAfter: *deadAfter, CompareEvery: *compareEvery, Labels: labels,
 		SnapshotRate: int64(snapshotRate), RepairRate: int64(repairRate), ScrubEvery: *scrubEvery, StoreBytes: int64(storeBytes), SessionTTL: *sessionTTL,
-		Advertise: f.advertise, Peers: *peers,
+		Advertise: f.advertise, Peers: *peers, Poll: true,
 		Shim: shimCommand(), Keeper: shimCommand(), Trees: *trees, NoPprof: !*pprof, CertLifetime: *certLifetime,
 		Log: slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level})),
 	})

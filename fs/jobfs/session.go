@@ -68,6 +68,14 @@ type sessionHandle struct {
 	failed  error // later writes fail too, so that the command never gets input with a gap
 }
 
+// Duplex lets a program poll for output while a write waits for the command.
+func (h *sessionHandle) Duplex() {}
+
+// AwaitData implements synth.Pollable.
+func (h *sessionHandle) AwaitData(ctx context.Context, onlyLooks bool) bool {
+	return h.StreamHandle.(synth.Pollable).AwaitData(ctx, onlyLooks)
+}
+
 func (h *sessionHandle) serve(ctx context.Context, emit func([]byte) error) error {
 	defer close(h.ended)
 	select {

@@ -97,6 +97,7 @@ type cloneHandle struct {
 	refused  bool          // the last validation failed: closing the file must not commit it
 	settled  chan struct{} // not nil from a successful validation until the commit
 	answer   *cursor       // what reads give, once committed
+	early    bool          // a poll has asked question, and no read has; see AwaitData
 	question []byte        // the request of answer, if the file is a Question
 }
 
@@ -115,7 +116,9 @@ func (h *cloneHandle) Write(ctx context.Context, data []byte, _ int64) (int, err
 			return 0, dc.Errorf(dc.Busy, "write", PathOf(ctx, h.f.key),
 				"the answer to the last request is still being read")
 		}
-		h.answer, h.request = nil, nil
+		if h.answer, h.request = nil, nil; h.early {
+			h.request, h.early = h.question, false
+		}
 	}
 	h.interrupted, h.crashed = false, false
 	if h.fence = dc.FenceOf(ctx); h.resumed {
@@ -187,6 +190,7 @@ func (h *cloneHandle) Read(ctx context.Context, dst []byte, _ int64) (int, error
 func (h *cloneHandle) answerOf(ctx context.Context) (*cursor, error) {
 	h.mu.Lock()
 	answer, dirty := h.answer, h.dirty || h.resumed
+	h.early = false
 	h.mu.Unlock()
 	switch {
 	case answer != nil:

@@ -14,6 +14,7 @@ type savedClone struct {
 	Fence                            dc.Fence      `json:",omitzero"`
 	Resumed, Dirty, Refused, Settles bool          `json:",omitempty"`
 	Interrupted, Writing, Crashed    bool          `json:",omitempty"`
+	Early                            bool          `json:",omitempty"`
 	Answer                           *savedCursor  `json:",omitempty"`
 	Writers                          *SavedWriters `json:",omitempty"`
 }
@@ -24,7 +25,7 @@ func (h *cloneHandle) Suspend(ctx context.Context) (json.RawMessage, error) {
 	saved := savedClone{
 		Request: h.request, Question: h.question, Fence: h.fence, Resumed: h.resumed, Dirty: h.dirty,
 		Refused: h.refused, Settles: h.settled != nil, Interrupted: h.interrupted, Writing: h.writing.Load(),
-		Crashed: h.crashed,
+		Crashed: h.crashed, Early: h.early,
 	}
 	if h.answer != nil {
 		answer := h.answer.suspend(ctx, s.Repeatable)
@@ -57,6 +58,7 @@ func (h *cloneHandle) resume(ctx context.Context) error {
 	h.request, h.question, h.fence = saved.Request, saved.Question, saved.Fence
 	h.resumed, h.dirty, h.refused = saved.Resumed, saved.Dirty, saved.Refused
 	h.interrupted, h.crashed = saved.Interrupted, saved.Crashed
+	h.early = saved.Early
 	h.writing.Store(saved.Writing)
 	if saved.Settles {
 		h.settled = make(chan struct{})

@@ -102,24 +102,32 @@ func (s *Server) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse
 	}
 	o.user.read()
 	s.raise(o.node, o.user.inode)
-	if o.stream {
-		unblock, err := s.door.block("read")
-		if err != nil {
-			return nil, s.door.Status(ctx, err)
-		}
-		defer unblock()
-		if o.nonBlocking {
-			ctx = withNonBlocking(ctx)
-		}
-	}
-	if o.replay != nil {
-		r = o.replay
-	}
-	n, err := r.Read(ctx, buf, int64(in.Offset))
+	n, err := s.read(ctx, o, r, in, buf)
 	if err != nil {
 		return nil, s.door.Status(ctx, err)
 	}
 	return fuse.ReadResultData(buf[:n]), fuse.OK
+}
+
+// read answers read(2).
+func (s *Server) read(ctx context.Context, o *open, r Reader, in *fuse.ReadIn, dst []byte) (n int, err error) {
+	if o.stream {
+		unblock, err := s.door.block("read")
+		if err != nil {
+			return 0, err
+		}
+		defer unblock()
+		atOnce := s.readsAtOnce(o, in.Flags)
+		if atOnce {
+			ctx = withNonBlocking(ctx)
+		}
+		o.poll.pause()
+		defer func() { o.poll.resume(s.kernel, atOnce && n > 0) }()
+	}
+	if o.replay != nil {
+		r = o.replay
+	}
+	return r.Read(ctx, dst, int64(in.Offset))
 }
 
 // Write implements fuse.RawFileSystem.
@@ -143,6 +151,10 @@ func (s *Server) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (u
 	}
 	if _, ok := w.(*ctlHandle); ok {
 		ctx = context.WithValue(ctx, ctlNodeKey{}, in.NodeId)
+	}
+	if _, duplex := o.h.(duplexStream); o.stream && !duplex {
+		o.poll.pause()
+		defer o.poll.resume(s.kernel, false)
 	}
 	n, err := w.Write(o.fenced(ctx), data, int64(in.Offset))
 	if err != nil {
@@ -193,12 +205,14 @@ func (s *Server) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	s.awaitResumed(nil, in.Fh)
 	s.abandonCreation(in.Fh)
 	s.records.Remove(in.Fh)
+	s.records.Remove(in.Fh | pollRecordBit)
 	o, ok := s.handle(in.Fh)
 	if !ok {
 		s.forgetLost(in.Fh)
 		return
 	}
 	o.user.release()
+	o.poll.pause()
 	if c, ok := o.h.(Closer); ok {
 		// A release names no caller; an error is the opener's.
 		ctx, done, refused := o.by.Context(nil, &in.InHeader, dc.OpTimeout)

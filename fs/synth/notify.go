@@ -47,3 +47,10 @@ func (n notifier) dropAnswers(node uint64) {
 	const noPages = math.MaxUint64 // a negative offset
 	n.send(fuse.NOTIFY_INVAL_INODE, packed(node, noPages, 0))
 }
+
+// wake makes those who sleep in a poll of an open file send another POLL. kh is the kernel's number of it, or 0.
+func (n notifier) wake(kh uint64) {
+	if kh != 0 {
+		n.send(fuse.NOTIFY_POLL, packed(kh))
+	}
+}

@@ -50,6 +50,22 @@ func (r *replay) again(ctx context.Context, dst []byte, off int64) (int, error) 
 	return copy(dst, r.kept[off-r.start:]), nil
 }
 
+// unread tells whether a thread has moved its descriptor of the file with a key back into what is kept, as shells do.
+// The daemon is not told of a seek, and a POLL has no offset. A server's many descriptors are not searched.
+func (r *replay) unread(thread uint32, key string) (behind bool) {
+	const maxDescriptors = 32
+	r.mu.Lock()
+	start, end := r.start, r.start+int64(len(r.kept))
+	r.mu.Unlock()
+	ino, seen := inode(key), 0
+	atEnd := end == start || HasDescriptor(context.Background(), thread, func(d Descriptor) bool {
+		seen++
+		behind = behind || d.Inode == ino && d.Position >= start && d.Position < end
+		return d.Inode == ino && d.Position == end || seen > maxDescriptors
+	})
+	return behind && !atEnd
+}
+
 // reset forgets the answer, when a new request is written.
 func (r *replay) reset() {
 	r.mu.Lock()

@@ -65,6 +65,9 @@ func (s *Server) Resume(r Resumption) {
 	if saved == nil {
 		saved = recovered(r.Records)
 	}
+	if s.wakePollers(saved.Handles); saved.Polls {
+		s.ExpectPolls()
+	}
 	for _, n := range saved.Nodes {
 		s.inherit(n)
 	}
@@ -243,6 +246,7 @@ func (s *Server) resumeHandle(ctx context.Context, saved savedHandle) error {
 	o.number, o.lockedAt, o.owners = saved.Number, saved.LockedAt, map[uint64]struct{}{}
 	o.user = s.addUser(saved.Node, caller, saved.Flags&^unix.O_TRUNC, saved.Unsized)
 	o.user.read()
+	o.poll.kh, o.poll.ignoresFcntl = saved.Polled, !saved.HeedsFcntl
 	o.fence.Store(saved.Fence)
 	o.locked.Store(saved.Locked)
 	o.locker.Store(saved.Locker)

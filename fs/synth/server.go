@@ -42,6 +42,7 @@ type Server struct {
 	started            time.Time // the times of files that have none
 	locks              locktable.Table[string]
 	kernel             notifier
+	polls              atomic.Bool // the kernel sends POLL
 	inheritance
 
 	mu         sync.Mutex
@@ -84,8 +85,8 @@ type open struct {
 	user   *inodeUser
 	key    string
 	stream bool
-	// nonBlocking is what open(2) said. What fcntl(2) says later does not count: the Go runtime sets O_NONBLOCK on whatever epoll takes, and
-	// would wait for ever for a readiness that FUSE cannot report.
+	poll   poller
+	// nonBlocking is what open(2) said. For reads, see [Server.readsAtOnce].
 	nonBlocking bool
 	node        uint64
 	opener      uint32 // the thread that opened it
@@ -149,6 +150,7 @@ func (s *Server) Close() {
 	s.nodes, s.byKey = make(map[uint64]*entry), make(map[string]uint64)
 	s.mu.Unlock()
 	for _, o := range left {
+		o.poll.pause()
 		o.h.Release()
 	}
 	for _, d := range dirs {

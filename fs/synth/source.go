@@ -236,6 +236,22 @@ func (c *cursor) read(ctx context.Context, dst []byte) (int, error) {
 	return 0, c.err
 }
 
+// await is [Pollable.AwaitData]. It keeps the chunk that it has waited for.
+func (c *cursor) await(ctx context.Context) bool {
+	<-c.turn // no read is under way
+	defer func() { c.turn <- struct{}{} }()
+	for len(c.rest) == 0 && c.err == nil {
+		if ctx.Err() != nil {
+			r, ok := c.src.(Readier)
+			return ok && r.Ready()
+		}
+		if chunk, err := c.src.Next(ctx); err == nil || ctx.Err() == nil {
+			c.rest, c.err, c.begun = chunk, err, c.begun || len(chunk) > 0
+		}
+	}
+	return true
+}
+
 // waitError says why a wait ended: the caller was interrupted, or it did not want to wait.
 func waitError(ctx, wait context.Context) error {
 	if err := ctx.Err(); err != nil {

@@ -70,7 +70,8 @@ type StreamHandle interface {
 	Streamer
 }
 
-// NewStreamHandle reads src, and closes it when it is released. It does not outlive the daemon.
+// NewStreamHandle reads src, and closes it when it is released. It is a [Pollable], and does not
+// outlive the daemon.
 func NewStreamHandle(src Source) StreamHandle { return &streamHandle{newCursor(src)} }
 
 type streamHandle struct{ c *cursor }
@@ -78,5 +79,8 @@ type streamHandle struct{ c *cursor }
 func (h *streamHandle) Read(ctx context.Context, dst []byte, _ int64) (int, error) {
 	return h.c.read(ctx, dst)
 }
+
+func (h *streamHandle) AwaitData(ctx context.Context, _ bool) bool { return h.c.await(ctx) }
+
 func (h *streamHandle) Stream() bool { return true }
 func (h *streamHandle) Release()     { h.c.close() }

@@ -52,6 +52,7 @@ type Saved struct {
 	Handles []savedHandle
 	Dirs    []savedDir
 	Locks   []savedLocks `json:",omitempty"`
+	Polls   bool         `json:",omitempty"` // the kernel sends POLL
 }
 
 // A savedNode has bytes for strings, since names need not be UTF-8.
@@ -77,6 +78,8 @@ type savedHandle struct {
 	Lost     string `json:",omitempty"`
 	Harmless bool   `json:",omitempty"`
 
+	Polled      uint64    `json:",omitempty"` // see poller.kh
+	HeedsFcntl  bool      `json:",omitempty"` // see poller.ignoresFcntl
 	Unsized     bool      `json:",omitempty"` // the kernel's size has been raised
 	Settling    bool      `json:",omitempty"` // see [Settler]
 	Fence       *dc.Fence `json:",omitempty"`
@@ -126,6 +129,7 @@ func (s *Server) Suspend(ctx context.Context) (saved Saved) {
 		saved.Nodes = append(saved.Nodes, e.save(id))
 	}
 	settling := s.settling
+	saved.Polls = s.polls.Load()
 	s.mu.Unlock()
 	saved.Handles = append(saved.Handles, s.suspendHandles(ctx, handles, settling)...)
 	locked := map[string]bool{}
@@ -166,6 +170,7 @@ func (s *Server) suspendHandles(ctx context.Context, handles map[uint64]*open, f
 }
 
 func (s *Server) suspendHandle(ctx context.Context, o *open) savedHandle {
+	o.poll.pause()
 	saved := o.save()
 	if h, ok := o.h.(Suspender); ok {
 		timeout := dc.OpTimeout
@@ -205,6 +210,7 @@ func (o *open) save() savedHandle {
 	saved := o.describe()
 	saved.Fence, saved.Locked, saved.LockedAt = o.fence.Load(), o.locked.Load(), o.lockedAt
 	saved.Locker, saved.Owners = o.locker.Load(), slices.Collect(maps.Keys(o.owners))
+	saved.Polled, saved.HeedsFcntl = o.poll.kh, !o.poll.ignoresFcntl
 	saved.Harmless = !o.writes && !saved.Locked
 	if o.replay != nil {
 		saved.ReplayStart, saved.Replay = o.replay.start, o.replay.kept

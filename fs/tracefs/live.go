@@ -112,6 +112,19 @@ func (h *liveHandle) Read(ctx context.Context, dst []byte, off int64) (int, erro
 	return stream.Read(ctx, dst, off)
 }
 
+// AwaitData implements synth.Pollable. A write after it continues the filter, and starts the trace again.
+func (h *liveHandle) AwaitData(ctx context.Context, onlyLooks bool) bool {
+	h.turn <- struct{}{} // no read or write is under way
+	defer h.unlock()
+	if h.refused != nil {
+		return true
+	}
+	if h.stream == nil && (ctx.Err() != nil || h.start(ctx) != nil) {
+		return ctx.Err() == nil
+	}
+	return h.stream.(synth.Pollable).AwaitData(ctx, onlyLooks)
+}
+
 func (h *liveHandle) Release() {
 	if h.stream != nil {
 		h.stream.Release()

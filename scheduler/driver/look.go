@@ -103,6 +103,7 @@ func lookAtFile(dir int, l *work.Look, limit int, sight *work.Sight) error {
 	if err != nil {
 		return fs.ErrNotExist
 	}
+	_ = unix.SetNonblock(fd, false) // or package os polls it, which must not happen to a file that this process serves
 	f := os.NewFile(uintptr(fd), l.Path)
 	defer f.Close()
 	info, err := f.Stat()

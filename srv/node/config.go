@@ -44,6 +44,8 @@ type Config struct {
 	Peers []string
 	// NoMount runs the node without a tree of its own.
 	NoMount bool
+	// Poll is that of fs.Config. It is for a process that does not use its own mount.
+	Poll bool
 	// Metrics is a host:port for Prometheus metrics over HTTP; empty for none.
 	Metrics string
 	// NoPprof turns off the profiles that the Metrics listener serves at /debug/pprof/.

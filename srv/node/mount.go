@@ -14,7 +14,7 @@ func (n *Node) mountConfig() fs.Config {
 	return fs.Config{
 		Mountpoint: n.cfg.Mount, Node: n.id.Node, Door: synth.NewDoor(n.id.Node, n.log), Rooms: map[string]synth.Dir{},
 		Stat: n.stat, Log: n.log, Overdue: n.metrics.overdue.Inc, Fatal: n.cfg.Fatal, Spans: n.spans,
-		Auth: n.auth, Worker: n.isWorker(),
+		Auth: n.auth, Worker: n.isWorker(), Poll: n.cfg.Poll,
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"missingos/srv/dc"
@@ -52,11 +53,13 @@ func (c *certificate) load() (*tls.Certificate, error) {
 	return &pair, nil
 }
 
+// readPEM avoids os.Open, whose poll of a file below /dc could stop the runtime that has to answer it.
 func readPEM(path string) ([]byte, error) {
-	file, err := os.Open(path)
+	fd, err := syscall.Open(path, syscall.O_RDONLY|syscall.O_CLOEXEC, 0)
 	if err != nil {
-		return nil, err
+		return nil, &os.PathError{Op: "open", Path: path, Err: err}
 	}
+	file := os.NewFile(uintptr(fd), path)
 	defer file.Close()
 	return io.ReadAll(io.LimitReader(file, maxPEMBytes))
 }

@@ -39,7 +39,7 @@ func NewShell(t testing.TB, name string, tree func() synth.Dir) *Shell {
 	s.config = func() fs.Config {
 		return fs.Config{
 			Mountpoint: mountpoint, Node: 1, Rooms: map[string]synth.Dir{name: tree()}, Table: s.table,
-			Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
+			Log: slog.New(slog.NewTextHandler(t.Output(), nil)), Poll: true,
 		}
 	}
 	var err error
