@@ -58,11 +58,8 @@ func (d *document) Open(ctx context.Context, flags uint32) (synth.Handle, error)
 
 func (d *document) open(ctx context.Context, flags uint32) *documentHandle {
 	truncates := flags&unix.O_TRUNC != 0
-	opener := caller(ctx)
-	visible := flags&unix.O_ACCMODE != unix.O_RDONLY && opener.Job == "" &&
-		synth.HasDescriptor(ctx, opener.PID, func(synth.Descriptor) bool { return true })
 	return &documentHandle{
-		d: d, opener: opener, visible: visible, closes: synth.NewCloseTracker(ctx, d.key),
+		d: d, opener: caller(ctx), closes: synth.NewCloseTracker(ctx, d.key),
 		atEnd: flags&unix.O_APPEND != 0, appends: flags&unix.O_APPEND != 0 && !truncates, dirty: truncates,
 		writers: synth.NewWriters(ctx),
 	}
@@ -84,12 +81,9 @@ func (d *document) errPartial() error {
 }
 
 type documentHandle struct {
-	d      *document
-	opener dc.Principal
-	atEnd  bool // the offsets of writes mean nothing
-	// visible says that the daemon can see the opener's descriptors. Otherwise every close would look like the last,
-	// also the one by which a shell moves the descriptor of a redirection before it writes.
-	visible bool
+	d       *document
+	opener  dc.Principal
+	atEnd   bool // the offsets of writes mean nothing
 	writers *synth.Writers
 
 	mu      sync.Mutex
@@ -168,16 +162,17 @@ func (h *documentHandle) Resize(_ context.Context, size int64) error {
 func (h *documentHandle) Flush(ctx context.Context) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	killed := h.writers.Closed(ctx)
 	if !h.dirty || h.refused != nil {
 		return nil
 	}
-	if h.writers.Closed(ctx) {
+	if killed {
 		h.refused = dc.Errorf(dc.Invalid, "write", h.d.key,
 			"a writer was killed before it closed the file, so the content may be incomplete; write it again")
 		h.settleLocked()
 		return h.refused
 	}
-	if h.visible && h.closes.IsLast(ctx) {
+	if h.writers.IsLast(ctx, h.closes) {
 		return h.commitLocked(ctx)
 	}
 	if h.settled == nil {
@@ -236,7 +231,7 @@ func (h *documentHandle) Release() {
 	h.settleLocked()
 }
 
-// A savedDocument has the fields of a documentHandle.
+// A savedDocument has the fields of a documentHandle. Only releases up to 0.14 use Visible.
 type savedDocument struct {
 	Closes                                  synth.SavedCloseTracker
 	Writers                                 synth.SavedWriters
@@ -248,14 +243,14 @@ type savedDocument struct {
 // Suspend implements synth.Suspender. It commits nothing.
 func (h *documentHandle) Suspend(context.Context) (json.RawMessage, error) {
 	return handover.Marshal(savedDocument{
-		Closes: h.closes.Save(), Seen: h.seen, Text: h.text, AtEnd: h.atEnd, Visible: h.visible, Appends: h.appends,
+		Closes: h.closes.Save(), Seen: h.seen, Text: h.text, AtEnd: h.atEnd, Appends: h.appends,
 		Dirty: h.dirty, Settles: h.settled != nil, Refused: synth.SaveError(h.refused), Writers: h.writers.Save(),
 	})
 }
 
 func (d *document) resume(ctx context.Context, saved savedDocument) *documentHandle {
 	h := &documentHandle{
-		d: d, opener: caller(ctx), atEnd: saved.AtEnd, visible: saved.Visible, closes: saved.Closes.Restore(),
+		d: d, opener: caller(ctx), atEnd: saved.AtEnd, closes: saved.Closes.Restore(),
 		seen: saved.Seen, text: saved.Text, appends: saved.Appends, dirty: saved.Dirty,
 		refused: saved.Refused.Restore(), writers: saved.Writers.Restore(),
 	}

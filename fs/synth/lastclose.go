@@ -12,6 +12,9 @@ import (
 // closeScanWait bounds the search for other descriptors: /proc can block on a process that waits for this mount.
 const closeScanWait = time.Second
 
+// anyPosition is the position of a file whose writes do not tell where they leave it, such as a stream.
+const anyPosition = -1
+
 // A CloseTracker tells the last close(2) of a file that is open for writing from the other closes.
 //
 // FUSE sends the same FLUSH for every close, also when a child exits or a shell undoes a redirection. RELEASE follows
@@ -56,10 +59,16 @@ func (s SavedCloseTracker) Restore() CloseTracker {
 // with its children and ancestors. Descriptors of other processes, and of those that the daemon may not inspect, are
 // missed. A separate open of the same file can be taken for this one, so Release must do what a flush has left undone.
 func (t CloseTracker) IsLast(ctx context.Context) bool {
+	caller := threadOf(ctx)
+	return findsNone(func(search context.Context) bool { return t.heldAround(search, caller) })
+}
+
+// findsNone tells whether a search for a descriptor has come to its end in time, and without one.
+func findsNone(find func(context.Context) bool) bool {
 	search, cancel := context.WithTimeout(context.Background(), closeScanWait) // a signal does not end a close
 	defer cancel()
-	caller, held := threadOf(ctx), make(chan bool, 1)
-	go func() { held <- t.heldAround(search, caller) }()
+	held := make(chan bool, 1)
+	go func() { held <- find(search) }()
 	select {
 	case held := <-held:
 		return !held && search.Err() == nil
@@ -73,11 +82,17 @@ func threadOf(ctx context.Context) uint32 {
 	return v.pid
 }
 
-func (t CloseTracker) heldAround(ctx context.Context, caller uint32) bool {
+// matcher recognises the file's descriptors during a flush by caller.
+func (t CloseTracker) matcher(caller uint32) func(Descriptor) bool {
 	// The position tells separate opens apart. It is current only if the last write has returned.
-	same := func(d Descriptor) bool {
-		return d.Inode == t.inode && writes(d.Flags) && (caller != t.writer || d.Position == t.position)
+	unknown := caller != t.writer || t.position == anyPosition
+	return func(d Descriptor) bool {
+		return d.Inode == t.inode && writes(d.Flags) && (unknown || d.Position == t.position)
 	}
+}
+
+func (t CloseTracker) heldAround(ctx context.Context, caller uint32) bool {
+	same := t.matcher(caller)
 	seen := map[uint32]bool{0: true}
 	holds := func(thread uint32) bool {
 		first := !seen[thread]
@@ -104,6 +119,34 @@ func (t CloseTracker) heldAround(ctx context.Context, caller uint32) bool {
 		caller = parent
 	}
 	return false
+}
+
+// heldSince looks at the processes that were started after the one with the id after. Any heir is among them.
+func (t CloseTracker) heldSince(ctx context.Context, caller, after uint32) bool {
+	const rounds = 2 // an heir may fork and exit during the first
+	for range rounds {
+		newest := newestProcess()
+		if newest == after {
+			break
+		}
+		entries, _ := os.ReadDir("/proc")
+		for _, e := range entries {
+			n, err := strconv.ParseUint(e.Name(), 10, 32)
+			younger := uint32(n)-after-1 < newest-after // also when the ids have wrapped around
+			if err == nil && younger && HasDescriptor(ctx, uint32(n), t.matcher(caller)) {
+				return true
+			}
+		}
+		after = newest
+	}
+	return false
+}
+
+// newestProcess returns the id that the kernel has given out last (proc_loadavg(5)).
+func newestProcess() uint32 {
+	text, _ := os.ReadFile("/proc/loadavg")
+	id, _ := strconv.ParseUint(string(bytes.TrimSpace(text[bytes.LastIndexByte(text, ' ')+1:])), 10, 32)
+	return uint32(id)
 }
 
 // childrenOf lists the child processes of all threads in the process of a thread.
