@@ -45,4 +45,6 @@ func TestAJobThatWasJustSubmittedIsFoundInOtherTrees(t *testing.T) {
 		}
 	}()
 	expect(t, m.Path(), "echo spec > jobs/new; ls -d debug/job", "debug/job\n")
+	submitted.Store(false) // beside another descriptor, the release commits
+	expect(t, m.Path(), "exec 3> jobs/new; echo spec > jobs/new; ls -d debug/job", "debug/job\n")
 }

@@ -261,7 +261,7 @@ func TestCloneFiles(t *testing.T) {
 		{"one request after the other", `exec 3<>t/sum; echo 1 >&3; read -r a <&3; echo 2 >&3; read -r b <&3; echo $a $b`, "1 2", 2},
 		{"each opener has its own", `exec 3<>t/sum 4<>t/sum; echo 1 >&3; echo 2 >&4; cat <&4 <&3; cat <&4`, "1\n2", 2},
 		{"usage", `cat t/sum`, "write numbers, one a line; read their sum", 0},
-		{"cp commits at release, and the next look sees it", `seq 4 > /tmp/$$.n; cp /tmp/$$.n t/sum && ls t > /dev/null; rm /tmp/$$.n`, "", 1},
+		{"cp commits at its close, and the next look sees it", `seq 4 > /tmp/$$.n; cp /tmp/$$.n t/sum && ls t > /dev/null; rm /tmp/$$.n`, "", 1},
 		{"touch and truncate commit nothing", `: > t/sum; touch t/sum; true < t/sum; ls t`, "sum", 0},
 		{"cp reports a bad request, which is not committed", `echo x > /tmp/$$.n; cp /tmp/$$.n t/sum 2>&1 | grep -o 'Invalid argument'; rm /tmp/$$.n; grep -o 'line "x" is no number' .dc/errors`, "Invalid argument\nline \"x\" is no number", 0},
 		{"the reader gets the error", `exec 3<>t/sum; echo y >&3; cat <&3 2>&1 | grep -o 'Invalid argument'`, "Invalid argument", 0},
@@ -296,6 +296,11 @@ func TestALookWaitsForACommitButNotForEver(t *testing.T) {
 	if _, err := fd.WriteString("7\n"); err != nil {
 		t.Fatal(err)
 	}
+	other, err := os.OpenFile(dir+"/t/sum", os.O_WRONLY, 0) // leaves the commit to the release
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer other.Close()
 	if err := fd.Close(); err != nil {
 		t.Fatal(err)
 	}

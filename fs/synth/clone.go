@@ -18,7 +18,7 @@ type CloneSpec struct {
 	Validate func(ctx context.Context, request []byte) error
 	// Commit does what the request asks and gives the answer to read; nil is an empty answer. ctx ends when Commit returns: a
 	// Source that works on in the background starts from context.WithoutCancel, as [Pipe] does. An error of a commit
-	// that no read is waiting for goes to /dc/.dc/errors.
+	// that no read or close is waiting for goes to /dc/.dc/errors.
 	Commit func(ctx context.Context, request []byte) (Source, error)
 	// Wrote is told of each write, with the ctx of the writer. Optional.
 	Wrote func(ctx context.Context)
@@ -44,7 +44,7 @@ type CloneSpec struct {
 }
 
 // Clone is a file that each opener has to itself: write a request in as many writes as it takes, then read the answer on the same
-// descriptor (`exec 3<>F; cat req >&3; cat <&3`). The first read commits the request; so does closing the file without
+// descriptor (`exec 3<>F; cat req >&3; cat <&3`). The first read commits the request; so does the last close without
 // having read (`cp req F`). A write after that begins a new request. Offsets mean nothing.
 func Clone(key string, s CloneSpec) File {
 	if s.Attr.Mode == 0 {
@@ -74,6 +74,9 @@ func (f *cloneFile) Open(ctx context.Context, _ uint32) (Handle, error) {
 	}
 	h := &cloneHandle{f: f, opener: context.WithoutCancel(ctx), turn: make(chan struct{}, 1)}
 	h.turn <- struct{}{}
+	if h.writers, h.closes = f.s.Writers, NewCloseTracker(ctx, f.key); h.writers == nil && !f.s.Question {
+		h.writers = NewWriters(ctx)
+	}
 	return h, h.resume(ctx)
 }
 
@@ -81,6 +84,10 @@ type cloneHandle struct {
 	f      *cloneFile
 	opener context.Context // the opener's principal, for a commit by release
 	turn   chan struct{}   // holds a token while nobody commits or replaces the answer
+
+	writers *Writers     // nil for a Question
+	closes  CloseTracker // guarded by the turn
+	broken  error        // why a part of the request is missing, until a read reports it; changed with the turn and mu
 
 	interrupted bool // the last request's commit was cancelled, and its outcome is unknown; guarded by the turn
 
@@ -111,6 +118,9 @@ func (h *cloneHandle) Write(ctx context.Context, data []byte, _ int64) (int, err
 	defer h.unlock()
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	if h.broken != nil {
+		return 0, h.broken
+	}
 	if h.answer != nil { // a new request
 		if !h.answer.close() {
 			return 0, dc.Errorf(dc.Busy, "write", PathOf(ctx, h.f.key),
@@ -125,9 +135,11 @@ func (h *cloneHandle) Write(ctx context.Context, data []byte, _ int64) (int, err
 		h.request, h.resumed = nil, false
 	}
 	if len(h.request)+len(data) > h.f.s.Max {
-		h.request, h.dirty, h.refused = nil, false, true
-		return 0, dc.Errorf(dc.TooLarge, "write", PathOf(ctx, h.f.key),
-			"the request exceeds the limit of %d bytes", h.f.s.Max)
+		return 0, h.refuseTooLargeLocked(ctx, len(data))
+	}
+	if h.writers != nil {
+		h.writers.Wrote(ctx)
+		h.closes.Wrote(ctx, anyPosition)
 	}
 	h.request = append(h.request, data...)
 	h.dirty, h.refused = true, false
@@ -136,42 +148,6 @@ func (h *cloneHandle) Write(ctx context.Context, data []byte, _ int64) (int, err
 		h.f.s.Wrote(ctx)
 	}
 	return len(data), nil
-}
-
-// Flush validates what has been written; with nothing written it means nothing.
-func (h *cloneHandle) Flush(ctx context.Context) error {
-	h.writing.Store(false)
-	if err := h.lock(ctx); err != nil {
-		return err
-	}
-	defer h.unlock()
-	h.mu.Lock()
-	dirty, request := h.dirty, h.request
-	h.mu.Unlock()
-	if !dirty {
-		return nil
-	}
-	var err error
-	if h.f.s.Validate != nil {
-		err = h.f.s.Validate(ctx, request)
-	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.refused = err != nil
-	if err == nil && h.settled == nil {
-		h.settled = make(chan struct{})
-	}
-	return err
-}
-
-// Settling implements [Settler]: closed once the request that a flush has validated is committed.
-func (h *cloneHandle) Settling() <-chan struct{} {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.settled == nil {
-		return nil
-	}
-	return h.settled
 }
 
 func (h *cloneHandle) Read(ctx context.Context, dst []byte, _ int64) (int, error) {
@@ -195,6 +171,12 @@ func (h *cloneHandle) answerOf(ctx context.Context) (*cursor, error) {
 	switch {
 	case answer != nil:
 		return answer, nil
+	case h.broken != nil:
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		err := h.broken
+		h.broken = nil
+		return nil, err
 	case h.crashed:
 		return nil, errCrashed("read", PathOf(ctx, h.f.key))
 	case !dirty && h.interrupted: // a program that repeats the read after EINTR must not take the usage for an answer
@@ -236,6 +218,9 @@ func (h *cloneHandle) commit(ctx context.Context) (Source, error) {
 	s := span.From(ctx).Start(span.Request)
 	src, err := h.f.s.Commit(span.With(ctx, s.Context()), request)
 	s.End(err)
+	if h.writers != nil {
+		h.writers.End()
+	}
 	h.mu.Lock()
 	if h.resumed = h.f.s.Resumes && (errors.Is(err, dc.Again) || errors.Is(err, dc.Interrupted)); h.resumed {
 		h.request = request
@@ -257,44 +242,6 @@ func (h *cloneHandle) setAnswer(src Source) *cursor {
 	h.answer = c
 	h.mu.Unlock()
 	return c
-}
-
-// Release commits what was written and not read back, and ends the answer.
-func (h *cloneHandle) Release() {
-	h.mu.Lock()
-	answer, pending := h.answer, h.dirty && !h.refused && !h.writing.Load()
-	h.mu.Unlock()
-	if answer != nil {
-		answer.close()
-	}
-	if !pending {
-		h.settle()
-		return
-	}
-	ctx, cancel := context.WithTimeout(h.opener, dc.OpTimeout)
-	defer cancel()
-	if p, _ := dc.PrincipalOf(ctx); p.Via != nil && p.Via.Login != 0 { // it may have ended since the request was written
-		if err := Authorize(ctx, dc.VerbUse, h.f.key); err != nil {
-			h.settle()
-			Report(ctx, dc.Wrap(err, "commit", PathOf(ctx, h.f.key)))
-			return
-		}
-	}
-	src, err := h.commit(ctx)
-	if err != nil {
-		Report(ctx, dc.Wrap(err, "commit", PathOf(ctx, h.f.key)))
-		return
-	}
-	src.Close()
-}
-
-func (h *cloneHandle) settle() {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.settled != nil {
-		close(h.settled)
-		h.settled = nil
-	}
 }
 
 func (h *cloneHandle) lock(ctx context.Context) error {

@@ -25,7 +25,7 @@ func (h *cloneHandle) askEarly(ctx context.Context) (_ *cursor, ready bool) {
 	switch {
 	case answer != nil:
 		return answer, false
-	case !h.f.s.Question || h.interrupted:
+	case !h.f.s.Question || h.interrupted || h.broken != nil:
 		return nil, true
 	case ctx.Err() != nil:
 		return nil, false

@@ -17,6 +17,7 @@ type savedClone struct {
 	Early                            bool          `json:",omitempty"`
 	Answer                           *savedCursor  `json:",omitempty"`
 	Writers                          *SavedWriters `json:",omitempty"`
+	Broken                           *SavedError   `json:",omitempty"`
 }
 
 // Suspend commits nothing.
@@ -25,7 +26,7 @@ func (h *cloneHandle) Suspend(ctx context.Context) (json.RawMessage, error) {
 	saved := savedClone{
 		Request: h.request, Question: h.question, Fence: h.fence, Resumed: h.resumed, Dirty: h.dirty,
 		Refused: h.refused, Settles: h.settled != nil, Interrupted: h.interrupted, Writing: h.writing.Load(),
-		Crashed: h.crashed, Early: h.early,
+		Crashed: h.crashed, Early: h.early, Broken: SaveError(h.broken),
 	}
 	if h.answer != nil {
 		answer := h.answer.suspend(ctx, s.Repeatable)
@@ -34,8 +35,8 @@ func (h *cloneHandle) Suspend(ctx context.Context) (json.RawMessage, error) {
 		}
 		saved.Answer = &answer
 	}
-	if s.Writers != nil {
-		saved.Writers = new(s.Writers.Save())
+	if h.writers != nil {
+		saved.Writers = new(h.writers.Save())
 	}
 	return handover.Marshal(saved)
 }
@@ -46,7 +47,8 @@ func (h *cloneHandle) CrashState() (json.RawMessage, bool) {
 		return nil, false
 	}
 	defer h.mu.Unlock()
-	return crashedState, len(h.turn) > 0 && !h.dirty && !h.resumed && (h.answer == nil || h.answer.exhausted())
+	between := len(h.turn) > 0 && !h.dirty && !h.resumed && h.broken == nil
+	return crashedState, between && (h.answer == nil || h.answer.exhausted())
 }
 
 // resume continues the handle of an earlier daemon, if ctx has one.
@@ -59,14 +61,16 @@ func (h *cloneHandle) resume(ctx context.Context) error {
 	h.resumed, h.dirty, h.refused = saved.Resumed, saved.Dirty, saved.Refused
 	h.interrupted, h.crashed = saved.Interrupted, saved.Crashed
 	h.early = saved.Early
+	h.broken = saved.Broken.Restore()
 	h.writing.Store(saved.Writing)
 	if saved.Settles {
 		h.settled = make(chan struct{})
 	}
-	if w := h.f.s.Writers; w != nil && saved.Writers != nil {
+	if w := h.writers; w != nil && saved.Writers != nil {
 		restored := saved.Writers.Restore()
 		w.opener, w.thread = restored.opener, restored.thread
 		w.processes, w.killed = restored.processes, restored.killed
+		w.newest, w.shared = restored.newest, restored.shared
 	}
 	if saved.Answer != nil {
 		h.answer, err = saved.Answer.resume(ctx, func(ctx context.Context) (Source, error) {
