@@ -30,7 +30,7 @@ func (l *load) Attr(context.Context) (synth.Attr, error) { return door(l.table, 
 
 func (l *load) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
 	h := &loader{load: l, principal: synth.Creating(ctx), rejected: map[int]string{}}
-	h.closes = synth.NewCloseTracker(ctx, l.key)
+	h.closes, h.writers = synth.NewCloseTracker(ctx, l.key), synth.NewWriters(ctx)
 	if err := h.resume(ctx); err != nil {
 		return nil, err
 	}
@@ -55,9 +55,10 @@ type loader struct {
 	settled chan struct{}   // closed when such a line is loaded; nil if none is
 	failed  error           // a refused line ends the load: the ones after it must not be loaded as if nothing were missing
 
-	closes synth.CloseTracker
-	writer uint32 // the process that began partial or last added to it
-	stored bool   // a close has loaded partial, which is not counted yet
+	closes  synth.CloseTracker
+	writers *synth.Writers // of partial
+	writer  uint32         // the process that began partial or last added to it
+	stored  bool           // a close has loaded partial, which is not counted yet
 
 	begun, keepGoing bool
 	format           string         // json, tsv or binary; empty: JSON or TSV, line by line
@@ -95,6 +96,7 @@ func (l *loader) Write(ctx context.Context, data []byte, _ int64) (int, error) {
 	}
 	if len(l.partial) > 0 {
 		l.writer = synth.Process(ctx)
+		l.writers.Wrote(ctx)
 	}
 	return len(data), nil
 }
@@ -109,8 +111,14 @@ func (l *loader) fail(err error) error {
 func (l *loader) Flush(ctx context.Context) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	killed := l.writers.Closed(ctx)
 	if l.failed != nil || l.stored || l.blank(l.partial) {
+		l.writers.End()
 		return l.failed
+	}
+	if killed {
+		return l.fail(dc.Errorf(dc.Invalid, "kv.load", l.table.Name,
+			"a writer was killed within line %d, which is not loaded (all before are)", l.lines+1))
 	}
 	l.closer = context.WithoutCancel(ctx)
 	row, err := l.parse(l.partial)

@@ -21,6 +21,8 @@ type savedLoad struct {
 	Stored bool                     `json:",omitempty"`
 	Writer uint32                   `json:",omitempty"`
 	Closes *synth.SavedCloseTracker `json:",omitempty"`
+
+	Writers *synth.SavedWriters `json:",omitempty"`
 }
 
 // Suspend implements synth.Suspender.
@@ -29,7 +31,7 @@ func (l *loader) Suspend(context.Context) (json.RawMessage, error) {
 		Partial: l.partial, Answer: l.answer, Lines: l.lines, Rows: l.rows, Reached: l.reached, Format: l.format,
 		Rejected: map[int][]byte{}, Failed: synth.SaveError(l.failed), Asked: l.asked, Closed: l.closer != nil,
 		Refused: l.refused, Settles: l.settled != nil, Begun: l.begun, KeepGoing: l.keepGoing,
-		Stored: l.stored, Writer: l.writer, Closes: new(l.closes.Save()),
+		Stored: l.stored, Writer: l.writer, Closes: new(l.closes.Save()), Writers: new(l.writers.Save()),
 	}
 	for line, why := range l.rejected {
 		saved.Rejected[line] = []byte(why)
@@ -47,6 +49,9 @@ func (l *loader) resume(ctx context.Context) error {
 	l.lines, l.rows, l.reached = saved.Lines, saved.Rows, saved.Reached
 	l.format, l.failed, l.asked, l.refused = saved.Format, saved.Failed.Restore(), saved.Asked, saved.Refused
 	l.begun, l.keepGoing, l.stored = saved.Begun, saved.KeepGoing, saved.Stored
+	if saved.Writers != nil {
+		l.writers = saved.Writers.Restore()
+	}
 	if saved.Closes != nil {
 		l.closes, l.writer = saved.Closes.Restore(), saved.Writer
 	}

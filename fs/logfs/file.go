@@ -3,6 +3,7 @@ package logfs
 import (
 	"context"
 	"encoding/json"
+	"sync"
 	"sync/atomic"
 	"syscall"
 
@@ -55,7 +56,7 @@ func (f *file) Open(ctx context.Context, flags uint32) (_ synth.Handle, err erro
 	if err != nil {
 		return nil, err
 	}
-	h := &handle{}
+	h := &handle{closes: synth.NewCloseTracker(ctx, f.key)}
 	if writes(flags) {
 		if f.key != allKey {
 			return nil, errReadOnly(ctx, f.key)
@@ -98,6 +99,9 @@ func errReadOnly(ctx context.Context, key string) error {
 type handle struct {
 	reader *service.Reader
 	writer *service.Writer
+
+	mu     sync.Mutex
+	closes synth.CloseTracker
 }
 
 func (h *handle) Read(ctx context.Context, dst []byte, off int64) (int, error) {
@@ -108,17 +112,32 @@ func (h *handle) Read(ctx context.Context, dst []byte, off int64) (int, error) {
 }
 
 // Write appends, whatever the offset is.
-func (h *handle) Write(ctx context.Context, data []byte, _ int64) (int, error) {
+func (h *handle) Write(ctx context.Context, data []byte, off int64) (int, error) {
 	if h.writer == nil {
 		return 0, dc.BadHandle
 	}
 	if err := h.writer.Write(ctx, data); err != nil {
 		return 0, dc.Wrap(err, "write", synth.PathOf(ctx, allKey))
 	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.closes.Wrote(ctx, off+int64(len(data)))
 	return len(data), nil
 }
 
+// Flush ends an unfinished line at the last close.
 func (h *handle) Flush(ctx context.Context) error {
+	h.mu.Lock()
+	closes := h.closes
+	h.mu.Unlock()
+	if h.writer == nil || h.writer.Idle() || !closes.IsLast(ctx) {
+		return nil
+	}
+	return h.Close(ctx)
+}
+
+// Close implements synth.Closer.
+func (h *handle) Close(ctx context.Context) error {
 	if h.writer == nil {
 		return nil
 	}
