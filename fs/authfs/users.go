@@ -73,11 +73,15 @@ func (t *tree) userDir(name string) synth.Dir {
 		u, err := user(ctx)
 		return status(u), err
 	})
+	gids := t.command(path+"/ctl", "gids", "[N ...]")
+	gids.CheckBare = func(ctx context.Context) error {
+		return t.change(ctx, account.Change{Path: path + "/ctl", Text: []byte("gids"), DryRun: true})
+	}
 	ctl := synth.Ctl("auth/"+path+"/ctl", synth.CtlSpec{
 		Commands: []synth.Command{
 			t.command(path+"/ctl", "uid", "N"),
 			t.command(path+"/ctl", "gid", "N"),
-			t.command(path+"/ctl", "gids", "[N ...]"),
+			gids,
 			t.command(path+"/ctl", "max-priority", "N|default"),
 			t.command(path+"/ctl", "oidc", "SUBJECT|off"),
 			t.command(path+"/ctl", "disable", ""),

@@ -130,9 +130,13 @@ func TestNoPartOfALineThatIsCutRuns(t *testing.T) {
 		check(t, os.MkdirAll(a+"/run-1", 0o755))
 		check(t, os.MkdirAll(a+"/run-2", 0o755))
 		fd := open(t, a+"/.dc/ctl", unix.O_WRONLY, 0)
+		var want error = unix.EINVAL
+		if strings.HasPrefix(writes[0], "# not") { // the pieces make one comment
+			want = nil
+		}
 		for _, w := range writes {
-			if _, err := unix.Write(fd, []byte(w)); err != unix.EINVAL {
-				t.Errorf("%s: %.40q: got %v, want EINVAL", name, w, err)
+			if _, err := unix.Write(fd, []byte(w)); err != want {
+				t.Errorf("%s: %.40q: got %v, want %v", name, w, err, want)
 			}
 		}
 		if left, err := os.ReadDir(a); len(left) != 2 {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"missingos/fs/synth"
+	"missingos/srv/dc"
 	"missingos/srv/dc/work"
 	"missingos/srv/debug/stacks"
 )
@@ -39,10 +40,30 @@ func (j *job) stacksFile(name string, format func(stacks.Report) []byte) synth.N
 
 func (j *job) verbs() []synth.Command {
 	return []synth.Command{
-		{Name: "freeze", Usage: "[DURATION]", Do: j.freeze},
+		{Name: "freeze", Usage: "[DURATION]", Do: j.freeze, CheckBare: j.checkLive},
 		{Name: "thaw", Do: j.thaw},
-		{Name: "core", Usage: "[TASK]", Do: j.core},
+		{Name: "core", Usage: "[TASK]", Do: j.core, CheckBare: j.checkRunning},
 	}
+}
+
+func (j *job) checkLive(ctx context.Context) error {
+	switch now, err := j.Client.Jobs.Job(ctx, j.record.Id); {
+	case err != nil:
+		return err
+	case now.Phase == work.Job_STOPPING:
+		return dc.Errorf(dc.Busy, "freeze", now.Name, "the job is stopping")
+	case now.Ended():
+		return dc.Errorf(dc.Invalid, "freeze", now.Name, "the job has ended; start it first")
+	}
+	return nil
+}
+
+func (j *job) checkRunning(ctx context.Context) error {
+	placed, err := j.Client.Placement(ctx, j.record.Id)
+	if err == nil && len(placed) == 0 {
+		return dc.Errorf(dc.Invalid, "core", j.record.Name, "no task is running")
+	}
+	return err
 }
 
 // Name implements synth.IDKeyed.

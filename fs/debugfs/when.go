@@ -1,12 +1,11 @@
 package debugfs
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"strings"
-	"sync/atomic"
 
+	"missingos/fs/internal/lines"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/handover"
@@ -34,9 +33,15 @@ func (f *whenFile) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
 		return nil, err
 	}
 	h := &whenHandle{job: f.job}
-	h.unterminated.Store(saved.Unterminated)
-	h.list, err = synth.OpenPart(ctx, f.File, saved.List)
-	return h, err
+	if h.list, err = synth.OpenPart(ctx, f.File, saved.List); err != nil {
+		return nil, err
+	}
+	if saved.Unterminated && saved.Lines == nil {
+		saved.Lines = &synth.SavedLines{State: lines.State{Broken: true}}
+	}
+	spec := lines.Spec{Grammar: breakpointKinds, Run: h.add, MaxBytes: dc.MiB, UTF16: true}
+	h.Lines = synth.NewLines(ctx, f.Key(), spec, saved.Lines)
+	return h, nil
 }
 
 func (f *whenFile) Truncate(ctx context.Context, size int64, _ synth.Handle) error {
@@ -46,15 +51,23 @@ func (f *whenFile) Truncate(ctx context.Context, size int64, _ synth.Handle) err
 	return f.job.When.Clear(ctx, f.job.record.Id)
 }
 
+var breakpointKinds = lines.Verbs{
+	{Name: "log", Usage: "REGEXP ..."},
+	{Name: "trace", Usage: "FILTER ..."},
+	{Name: "change", Usage: "PATH ..."},
+	{Name: "exit"},
+}
+
 type whenHandle struct {
-	list         synth.ValuePart
-	job          *job
-	unterminated atomic.Bool // the last write did not end in a newline
+	*synth.Lines
+	list synth.ValuePart
+	job  *job
 }
 
 type savedWhen struct {
 	List         json.RawMessage
-	Unterminated bool `json:",omitempty"`
+	Unterminated bool              `json:",omitempty"` // makes releases up to 0.14 refuse the rest of a line
+	Lines        *synth.SavedLines `json:",omitempty"`
 }
 
 func (h *whenHandle) Suspend(ctx context.Context) (json.RawMessage, error) {
@@ -62,26 +75,21 @@ func (h *whenHandle) Suspend(ctx context.Context) (json.RawMessage, error) {
 	if err != nil {
 		return nil, err
 	}
-	return handover.Marshal(savedWhen{list, h.unterminated.Load()})
+	written := h.Save()
+	return handover.Marshal(savedWhen{list, !written.State.AtStart(), written})
 }
 
-func (h *whenHandle) Release() {}
-
 func (h *whenHandle) Read(ctx context.Context, dst []byte, off int64) (int, error) {
+	if err := h.Sync(ctx); err != nil {
+		return 0, err
+	}
 	return h.list.Read(ctx, dst, off)
 }
 
-func (h *whenHandle) Write(ctx context.Context, data []byte, _ int64) (int, error) {
-	if rest, _, _ := bytes.Cut(data, []byte("\n")); h.unterminated.Load() && len(bytes.TrimSpace(rest)) > 0 {
-		return 0, dc.Errorf(dc.Invalid, "", "", "this write continues a line that is set already; write whole lines")
-	}
-	lines, err := when.Lines(data)
-	if err == nil {
-		err = h.job.When.Add(ctx, h.job.record.Id, lines)
-	}
+func (h *whenHandle) add(ctx context.Context, text []byte) error {
+	breakpoints, err := when.Lines(text)
 	if err != nil {
-		return 0, err
+		return err
 	}
-	h.unterminated.Store(len(lines) > 0 && !bytes.HasSuffix(data, []byte("\n")))
-	return len(data), nil
+	return h.job.When.Add(ctx, h.job.record.Id, breakpoints)
 }

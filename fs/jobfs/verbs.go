@@ -22,11 +22,36 @@ const (
 )
 
 func (j *job) verbs() []synth.Command {
+	rollback := j.verb("rollback", work.Control_ROLLBACK, aVersion, nil)
+	rollback.CheckBare = j.checkRollback
 	return append(j.taskVerbs(nil),
 		synth.Command{Name: "chown", Usage: "USER", Do: j.chown},
 		j.verb("start", work.Control_START, nothing, nil), j.verb("scale", work.Control_SCALE, aCount, nil),
-		j.verb("rollback", work.Control_ROLLBACK, aVersion, nil), j.verb("promote", work.Control_PROMOTE, nothing, nil),
+		rollback, j.verb("promote", work.Control_PROMOTE, nothing, nil),
 		j.verb("pause", work.Control_PAUSE, nothing, nil), j.verb("thaw", work.Control_THAW, nothing, nil), j.verb("drain-task", work.Control_MOVE, aTask, nil))
+}
+
+// checkRollback returns the refusals of a rollback without a version that follow from the job's record. The state
+// machine decides when the command runs.
+func (j *job) checkRollback(ctx context.Context) error {
+	now, err := j.room.jobs.Job(ctx, j.id)
+	if err != nil {
+		return err
+	}
+	refuse := func(kind dc.Kind, why string) error { return dc.Errorf(kind, "job.control", now.Name, "%s", why) }
+	switch {
+	case now.Phase == work.Job_STOPPING:
+		return refuse(dc.Busy, "the job is stopping")
+	case now.Ended():
+		return refuse(dc.Invalid, "the job has ended; start it first")
+	case now.Pull != 0 || now.Stable != now.Effective: // the rollback ends this update
+	case now.Reason != "":
+		return refuse(dc.Invalid,
+			"the update that failed has been rolled back already; to go further, name one of versions/")
+	case now.Version <= 1:
+		return refuse(dc.Invalid, "there is no version to go back to; see versions/")
+	}
+	return nil
 }
 
 func (j *job) chown(ctx context.Context, args []string) error {

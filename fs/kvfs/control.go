@@ -84,6 +84,12 @@ func ctl(s Store, t client.Descriptor) synth.CtlSpec {
 		},
 		{
 			Name: "drop",
+			CheckBare: func(ctx context.Context) error { // it may be the beginning of drop-index
+				if _, err := current(ctx, s, t); err != nil {
+					return err
+				}
+				return ownerOnly(ctx, s, "kv.drop", t)
+			},
 			Do: func(ctx context.Context, args []string) error {
 				if len(args) > 0 {
 					return dc.Errorf(dc.Invalid, "kv.drop", t.Name,

@@ -149,7 +149,7 @@ func ctlFile(s Store, k, path string) synth.File {
 				return err
 			}
 			return s.SetEphemeral(ctx, path, on)
-		}}},
+		}, CheckBare: func(ctx context.Context) error { return checkEphemeral(ctx, s, path) }}},
 		Settings: func(ctx context.Context) ([]byte, error) { return settings(ctx, s, path) },
 	}
 	if path == "" {
@@ -194,6 +194,19 @@ func settings(ctx context.Context, s Store, path string) ([]byte, error) {
 		return []byte("ephemeral on\n"), nil
 	}
 	return []byte("ephemeral off\n"), nil
+}
+
+// checkEphemeral returns the error that marking a directory as ephemeral would have.
+func checkEphemeral(ctx context.Context, s Store, path string) error {
+	f, err := s.Stat(ctx, path)
+	if err != nil || f.Ephemeral {
+		return err
+	}
+	files, err := s.List(ctx, path, "", 1)
+	if len(files) > 0 {
+		return dc.Errorf(dc.NotEmpty, "ephemeral", path, "mark a directory ephemeral (or not) while it is empty")
+	}
+	return err
 }
 
 func onOff(args []string) (bool, error) {

@@ -3,10 +3,12 @@ package svcfs
 import (
 	"context"
 	"encoding/json"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
 
+	"missingos/fs/internal/lines"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/handover"
@@ -40,17 +42,24 @@ func (f registerFile) Open(ctx context.Context, _ uint32) (synth.Handle, error) 
 	if err != nil {
 		return nil, err
 	}
+	var written *synth.SavedLines
 	for _, r := range saved {
+		if r.Unfinished != nil {
+			written = r.Unfinished
+			continue
+		}
 		var end func()
 		if registry, ok := f.registry.(claimer); ok {
 			end = registry.Claim(r.UID, r.Name, r.Port)
 		}
 		if end == nil {
-			h.Release()
+			endAll(h.ends)
 			return nil, dc.Errorf(dc.Stale, "", "", "the registration of %s has ended", r.Name)
 		}
 		h.ends, h.lines = append(h.ends, end), append(h.lines, r)
 	}
+	spec := lines.Spec{Grammar: registerGrammar{}, Run: h.register, MaxBytes: dc.MiB, UTF16: true}
+	h.Lines = synth.NewLines(ctx, registerKey, spec, written)
 	return h, nil
 }
 
@@ -63,9 +72,12 @@ type savedRegistration struct {
 	UID  uint32
 	Name string
 	Port uint32
+	// Unfinished is set in a last entry that is no registration yet.
+	Unfinished *synth.SavedLines `json:",omitempty"`
 }
 
 type registerHandle struct {
+	*synth.Lines
 	registry Registry
 
 	mu    sync.Mutex
@@ -75,6 +87,9 @@ type registerHandle struct {
 
 // Suspend implements synth.Suspender.
 func (h *registerHandle) Suspend(context.Context) (json.RawMessage, error) {
+	if written := h.Save(); written.State.Waits() || written.Failed != nil {
+		return handover.Marshal(append(slices.Clip(h.lines), savedRegistration{Unfinished: written}))
+	}
 	return handover.Marshal(h.lines)
 }
 
@@ -82,15 +97,15 @@ func (h *registerHandle) Suspend(context.Context) (json.RawMessage, error) {
 func (h *registerHandle) Reopenable() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return len(h.lines) == 0
+	return len(h.lines) == 0 && h.Idle()
 }
 
 func (h *registerHandle) Read(_ context.Context, dst []byte, off int64) (int, error) {
 	return copy(dst, registerUsage[min(off, int64(len(registerUsage))):]), nil
 }
 
-// Write registers all of its lines, or none.
-func (h *registerHandle) Write(ctx context.Context, data []byte, _ int64) (int, error) {
+// register registers all lines of data, or none.
+func (h *registerHandle) register(ctx context.Context, data []byte) error {
 	lines, err := parseRegistrations(data)
 	by, _ := dc.PrincipalOf(ctx)
 	var ends []func()
@@ -101,25 +116,48 @@ func (h *registerHandle) Write(ctx context.Context, data []byte, _ int64) (int, 
 			break
 		}
 		if end, err = h.registry.Register(ctx, lines[0].name, lines[0].port); err == nil {
-			ends, added = append(ends, end), append(added, savedRegistration{by.UID, lines[0].name, lines[0].port})
+			ends = append(ends, end)
+			added = append(added, savedRegistration{UID: by.UID, Name: lines[0].name, Port: lines[0].port})
 		}
 	}
 	if err != nil {
 		endAll(ends)
-		return 0, dc.Wrap(err, "register", synth.PathOf(ctx, registerKey))
+		return dc.Wrap(err, "register", synth.PathOf(ctx, registerKey))
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.ends, h.lines = append(h.ends, ends...), append(h.lines, added...)
-	return len(data), nil
+	return nil
 }
 
-func (h *registerHandle) Release() { endAll(h.ends) }
+func (h *registerHandle) Release() {
+	h.Lines.Release()
+	endAll(h.ends)
+}
 
 func endAll(ends []func()) {
 	for _, end := range ends {
 		end()
 	}
+}
+
+// registerGrammar lets a pause end a line that has come in pieces, because its descriptor stays open.
+type registerGrammar struct{}
+
+func (registerGrammar) Judge(_ context.Context, line string, cut bool) (lines.Verdict, error) {
+	switch words := strict.Fields(line); {
+	case words[0][0] == '#' && !lines.EndsInSpace(line):
+		return lines.Doubtful, nil
+	case words[0][0] == '#', len(words) == 1:
+		return lines.Partial, nil
+	case cut:
+		return lines.Doubtful, nil
+	}
+	return lines.Whole, nil
+}
+
+func (registerGrammar) Begins(_, next string) bool {
+	return len(strict.Fields(next)) > 1 || next[0] == '#'
 }
 
 type registration struct {

@@ -9,8 +9,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync/atomic"
 
+	"missingos/fs/internal/lines"
 	"missingos/srv/dc"
 	"missingos/srv/dc/handover"
 	"missingos/srv/dc/strict"
@@ -27,6 +27,9 @@ type Command struct {
 	Quoted bool
 	// Unaudited is for a command that is ordinary work of programs, or whose words are the content of a file.
 	Unaudited bool
+	// CheckBare is for a name that is a command by itself, and also the beginning of others. Written without a newline,
+	// it then waits briefly for more. CheckBare changes nothing, and returns the error that Do would without arguments.
+	CheckBare func(ctx context.Context) error
 }
 
 // CtlSpec describes a [Ctl] file.
@@ -38,8 +41,8 @@ type CtlSpec struct {
 	Unbuilt []string
 	// Settings gives what reading shows, in the form that can be written back; nil shows the commands as comments.
 	Settings func(ctx context.Context) ([]byte, error)
-	// WholeLines is for commands of which a part is another command, and harmful: programs that copy cut their writes anywhere. A write that
-	// does not end in a newline is refused whole, and so are all later ones of its descriptor, which would begin with the rest of the line.
+	// WholeLines is for commands of which a part is another command, and harmful. Only a newline ends them. A write
+	// whose end would otherwise end a command is refused whole, and so is the rest of its line.
 	WholeLines bool
 	// AdminPath is the file's path below /dc if its commands need admin on that. Whoever has admin sees the file as
 	// their own, because the kernel would let only its owner write it.
@@ -51,7 +54,7 @@ type CtlSpec struct {
 	Locate func(ctx context.Context) string
 }
 
-// Ctl is a control file: each write(2) holds one command a line, in effect in order when the write returns. The first
+// Ctl is a control file with one command a line, in effect when the write that ends it returns (see [Lines]). The first
 // error fails the write, and the lines after it are not looked at. Empty lines and lines that begin with # mean nothing.
 func Ctl(key string, s CtlSpec) File {
 	if s.Attr.Mode == 0 {
@@ -86,7 +89,18 @@ func (f *ctlFile) Open(ctx context.Context, _ uint32) (Handle, error) {
 	h := &ctlHandle{valueHandle: valueHandle{f: &f.valueFile}, ctl: f}
 	saved, _, err := Resumed[savedCtl](ctx)
 	h.restore(saved.savedValue)
-	h.cut.Store(saved.Cut)
+	if saved.Cut && saved.Lines == nil {
+		saved.Lines = &SavedLines{State: lines.State{Broken: true}}
+	}
+	verbs := make(lines.Verbs, len(f.s.Commands))
+	for i, c := range f.s.Commands {
+		verbs[i] = lines.Verb{Name: c.Name, Usage: c.Usage, CheckBare: c.CheckBare}
+	}
+	const ddBlockBytes = 512
+	h.Lines = NewLines(ctx, f.key, lines.Spec{
+		Grammar: verbs, Run: h.runLines, Path: f.s.Path, MaxBytes: dc.MaxCtlBytes, BlockBytes: ddBlockBytes,
+		UTF16: true, NeedsNewline: f.s.WholeLines,
+	}, saved.Lines)
 	return h, err
 }
 
@@ -95,63 +109,65 @@ func (f *ctlFile) path(ctx context.Context) string { return cmp.Or(f.s.Path, Pat
 
 type ctlHandle struct {
 	valueHandle
+	*Lines
 	ctl *ctlFile
-	cut atomic.Bool // a write has ended within a line, against CtlSpec.WholeLines
 }
 
 type savedCtl struct {
 	savedValue
-	Cut bool `json:",omitempty"`
+	Cut   bool        `json:",omitempty"` // makes releases up to 0.14 refuse the rest of a line
+	Lines *SavedLines `json:",omitempty"`
 }
 
 func (h *ctlHandle) Suspend(context.Context) (json.RawMessage, error) {
-	return handover.Marshal(savedCtl{h.save(), h.cut.Load()})
+	written := h.Save()
+	return handover.Marshal(savedCtl{h.save(), !h.Idle(), written})
 }
 
-func (h *ctlHandle) CrashState() (json.RawMessage, bool) { return crashedState, !h.cut.Load() }
+func (h *ctlHandle) CrashState() (json.RawMessage, bool) { return crashedState, h.Idle() }
 
-// mayTakeLong tells whether a write may contain a command of CtlSpec.Long.
+// mayTakeLong tells whether a write may complete a command of CtlSpec.Long.
 func (h *ctlHandle) mayTakeLong(data []byte) bool {
 	return slices.ContainsFunc(strings.Fields(h.ctl.s.Long), func(name string) bool {
-		return bytes.Contains(data, []byte(name))
+		return !h.Idle() || bytes.Contains(data, []byte(name))
 	})
 }
 
-func (h *ctlHandle) Write(ctx context.Context, data []byte, _ int64) (int, error) {
+func (h *ctlHandle) Read(ctx context.Context, dst []byte, off int64) (int, error) {
+	if err := h.Sync(ctx); err != nil {
+		return 0, err
+	}
+	return h.valueHandle.Read(ctx, dst, off)
+}
+
+func (h *ctlHandle) Write(ctx context.Context, data []byte, off int64) (int, error) {
 	defer beginChange(ctx)()
-	text, err := strict.Text(data)
-	if err != nil {
-		h.cut.Store(h.ctl.s.WholeLines)
-		return 0, dc.Wrap(err, "ctl", h.ctl.path(ctx))
-	}
-	if h.ctl.s.WholeLines && len(text) > 0 && !bytes.HasSuffix(text, []byte("\n")) {
-		h.cut.Store(true)
-	}
-	if h.cut.Load() {
-		return 0, dc.Errorf(dc.Invalid, "write", h.ctl.path(ctx),
-			"this write or an earlier one did not end in a newline, so none of this one was run; open the file again and write whole lines, as echo does")
-	}
-	if len(data) > dc.MaxCtlBytes {
-		return 0, dc.Errorf(dc.TooLarge, "write", h.ctl.path(ctx),
-			"%d bytes of commands exceed the limit of %d per write", len(data), dc.MaxCtlBytes)
-	}
-	lines := strings.Split(strings.TrimSuffix(string(text), "\n"), "\n")
-	for i, line := range lines {
+	return h.Lines.Write(ctx, data, off)
+}
+
+func (h *ctlHandle) Release() {
+	h.Lines.Release()
+	h.valueHandle.Release()
+}
+
+func (h *ctlHandle) runLines(ctx context.Context, text []byte) error {
+	all := strings.Split(strings.TrimSuffix(string(strict.TrimBOM(text)), "\n"), "\n")
+	for i, line := range all {
 		if err := h.ctl.run(ctx, line); err != nil {
 			if i > 0 && Stopping(ctx) && ctx.Err() == context.Canceled { // after EINTR, all lines would run again
 				err = dc.Errorf(dc.Busy, "", "", "the node's daemon is stopping; write this line and the rest again")
 			}
 			path := h.ctl.path(ctx)
-			if len(lines) > 1 {
+			if len(all) > 1 {
 				path = fmt.Sprintf("%s line %d", path, i+1)
 			}
-			return 0, dc.Wrap(err, "ctl", path)
+			return dc.Wrap(err, "ctl", path)
 		}
 	}
 	h.mu.Lock()
 	h.loaded = false
 	h.mu.Unlock()
-	return len(data), nil
+	return nil
 }
 
 func (f *ctlFile) run(ctx context.Context, line string) error {

@@ -165,6 +165,9 @@ func (s *Server) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (u
 	}
 	o.user.write(int64(in.Offset)+int64(n), in.Pid)
 	s.raise(o.node, o.user.inode)
+	if p, ok := w.(pauser); ok && p.awaitsPause() {
+		s.noteSettling(o)
+	}
 	return uint32(n), fuse.OK
 }
 

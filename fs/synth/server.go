@@ -322,9 +322,14 @@ func (s *Server) noteSettling(o *open) {
 	if done == nil {
 		return
 	}
+	wait := SettleWait
+	if p, ok := st.(pauser); ok && p.awaitsPause() {
+		wait = commandPause + commitWait
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.settling = append(s.settling, settling{o, room(o.key), done, time.Now().Add(SettleWait)})
+	s.settling = slices.DeleteFunc(s.settling, func(w settling) bool { return w.open == o })
+	s.settling = append(s.settling, settling{o, room(o.key), done, time.Now().Add(wait)})
 	s.unsettled.Store(int64(len(s.settling)))
 }
 

@@ -2,10 +2,12 @@ package topicfs
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"strings"
 	"time"
 
+	"missingos/fs/internal/lines"
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
@@ -35,7 +37,10 @@ func (f consumeFile) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
 	if err != nil {
 		return nil, err
 	}
-	return consumeHandle{r}, nil
+	h := consumeHandle{reader: r}
+	spec := lines.Spec{Grammar: consumeVerbs, Run: h.run, MaxBytes: dc.MaxCtlBytes}
+	h.Lines = synth.NewLines(ctx, f.Key(), spec, r.commands)
+	return h, nil
 }
 
 func (r *reader) appendHeader(dst []byte, d *client.TopicDelivery) []byte {
@@ -44,25 +49,55 @@ func (r *reader) appendHeader(dst []byte, d *client.TopicDelivery) []byte {
 		r.topic.Framing, r.topic.Framing.Size(&d.Message))
 }
 
-type consumeHandle struct{ *reader }
+var consumeVerbs = lines.Verbs{
+	{Name: "ack"},
+	{Name: "nack", Usage: "[DURATION]"},
+	{Name: "extend", Usage: "[DURATION]"},
+	{Name: "keep"},
+	{Name: "unread"},
+	{Name: "stop"},
+}
+
+type consumeHandle struct {
+	*reader
+	*synth.Lines
+}
 
 var _ synth.Writer = consumeHandle{}
 
-// Write takes one command.
-func (h consumeHandle) Write(ctx context.Context, data []byte, _ int64) (int, error) {
-	var err error
-	switch command := strings.TrimSpace(string(data)); command {
-	case "stop":
-		err = h.stop(ctx)
-	case "keep":
-		err = h.keep(ctx)
-	default:
-		err = h.settle(ctx, command)
+func (h consumeHandle) Read(ctx context.Context, dst []byte, off int64) (int, error) {
+	if err := h.Sync(ctx); err != nil {
+		return 0, err
 	}
-	if err != nil {
-		return 0, dc.Wrap(err, "topic.consume", h.group.path())
+	return h.reader.Read(ctx, dst, off)
+}
+
+func (h consumeHandle) Suspend(ctx context.Context) (json.RawMessage, error) {
+	h.commands = h.Save()
+	return h.reader.Suspend(ctx)
+}
+
+func (h consumeHandle) Release() {
+	h.Lines.Release()
+	h.reader.Release()
+}
+
+func (h consumeHandle) run(ctx context.Context, text []byte) (err error) {
+	for line := range strings.Lines(string(text)) {
+		switch command := strings.TrimSpace(line); command {
+		case "":
+		case "stop":
+			err = h.stop(ctx)
+		case "keep":
+			err = h.keep(ctx)
+		default:
+			err = h.settle(ctx, command)
+		}
+		if err != nil {
+			return dc.Wrap(err, "topic.consume", h.group.path())
+		}
 	}
-	return len(data), nil
+	return nil
 }
 
 // stop ends the reader as its close would. Unlike close(2) it returns only when the leader knows.

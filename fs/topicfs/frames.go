@@ -34,18 +34,27 @@ func (t turn) take(ctx context.Context) error {
 
 func (t turn) give() { <-t }
 
+// A batcher commits frames, as many at a time as a command takes.
+type batcher struct {
+	framing message.Framing
+	most    int // frames of one commit
+	commit  func(ctx context.Context, contents [][]byte) error
+}
+
 // A frameWriter cuts what is written to an open file into frames and commits them. unfinished.go decides when a last
 // line without a newline ends.
 type frameWriter struct {
-	framing message.Framing
-	rule    lineRule
-	hold    bool // the topic says `unterminated hold`
-	most    int  // frames of one commit
-	commit  func(ctx context.Context, contents [][]byte) error
-	opened  context.Context // the values of the open(2), for commits that no system call waits for
+	batcher
+	rule   lineRule
+	hold   bool            // the topic says `unterminated hold`
+	opened context.Context // the values of the open(2), for commits that no system call waits for
+
+	startsLine func(ctx context.Context, data []byte) bool // see keepPiece
 
 	turn       turn
 	tail       []byte // the beginning of a frame whose rest is still to come
+	pieces     []byte // tail with a newline between its writes, while each of those may be a message
+	cutsLines  bool   // the writer has shown that it goes on with its lines, so no pause ends one
 	short      int    // bytes that were taken of a write whose rest the writer is to send again
 	refused    bool   // the last write was: tail is not a whole line
 	sawNewline bool
@@ -65,13 +74,12 @@ var (
 	_ synth.Syncer  = (*frameWriter)(nil)
 )
 
-// newFrameWriter makes one for the file with this key, which the caller of ctx is opening. Its rule is that of control
-// files.
+// newFrameWriter makes one for the file with this key, which the caller of ctx is opening.
 func newFrameWriter(
 	ctx context.Context, key string, f message.Framing, most int, commit func(context.Context, [][]byte) error,
 ) *frameWriter {
 	return &frameWriter{
-		framing: f, most: most, commit: commit, turn: make(turn, 1),
+		batcher: batcher{f, most, commit}, turn: make(turn, 1),
 		opened: context.WithoutCancel(ctx), closes: synth.NewCloseTracker(ctx, key),
 	}
 }
@@ -93,9 +101,23 @@ func (w *frameWriter) Write(ctx context.Context, data []byte, off int64) (int, e
 	} else if w.tookText && len(w.tail) == 0 && len(data) > 0 && data[0] == 0 {
 		w.framing, w.rule, w.endedEarly = message.Length, logRule(message.Length, w.hold), false
 	}
-	w.due, w.flushed, w.fence = time.Time{}, false, dc.FenceOf(ctx)
+	w.flushed, w.fence = false, dc.FenceOf(ctx)
 	w.sawNewline = w.sawNewline || bytes.IndexByte(data, '\n') >= 0
 	rule := w.ruleAfter(len(data), os.Getpagesize())
+	if rule == endsWithWrite {
+		if kept, err := w.keepPiece(ctx, data); err != nil {
+			return 0, err
+		} else if kept {
+			w.closes.Wrote(ctx, off+int64(len(data)))
+			return len(data), nil
+		}
+	} else if len(w.pieces) > 0 && !w.sawNewline {
+		if err := w.commitTail(ctx); err != nil {
+			return 0, err
+		}
+	}
+	w.due, w.pieces = time.Time{}, nil
+	w.noteCut(data)
 	n, err := w.write(ctx, data, rule == endsWithWrite)
 	if err == nil {
 		w.closes.Wrote(ctx, off+int64(n))
@@ -140,11 +162,18 @@ func (w *frameWriter) write(ctx context.Context, data []byte, ends bool) (int, e
 
 // commitFrames gives what is not committed of data. With ends, that ends a line.
 func (w *frameWriter) commitFrames(ctx context.Context, data []byte, ends bool) (rest []byte, err error) {
+	if rest, err = w.commitAll(ctx, data, ends); len(rest) < len(data) {
+		w.endedEarly = ends && data[len(data)-len(rest)-1] != '\n'
+	}
+	return rest, err
+}
+
+func (b batcher) commitAll(ctx context.Context, data []byte, ends bool) (rest []byte, err error) {
 	for {
 		var contents [][]byte
 		taken := 0
-		for len(contents) < w.most {
-			content, size, err := w.framing.Cut(data[taken:])
+		for len(contents) < b.most {
+			content, size, err := b.framing.Cut(data[taken:])
 			if err != nil {
 				return data, err
 			}
@@ -159,10 +188,9 @@ func (w *frameWriter) commitFrames(ctx context.Context, data []byte, ends bool) 
 		if taken == 0 {
 			return data, nil
 		}
-		if err := w.commit(ctx, contents); err != nil {
+		if err := b.commit(ctx, contents); err != nil {
 			return data, err
 		}
-		w.endedEarly = ends && data[taken-1] != '\n'
 		data = data[taken:]
 	}
 }

@@ -187,7 +187,7 @@ func (f *logFile) Open(ctx context.Context, flags uint32) (synth.Handle, error) 
 		most = dc.MaxTopicParts
 	}
 	h.frameWriter = newFrameWriter(ctx, f.key, set.Framing, most, h.publishFrames)
-	h.hold = set.HoldUnterminated
+	h.hold, h.startsLine = set.HoldUnterminated, h.mayStartLine
 	if h.rule = logRule(set.Framing, set.HoldUnterminated); resumed {
 		h.restore(saved.Writer)
 	}

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"missingos/fs/internal/lines"
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
@@ -75,7 +76,7 @@ type offsetFile struct {
 }
 
 func (f offsetFile) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
-	saved, resumed, err := synth.Resumed[savedOffset](ctx)
+	saved, _, err := synth.Resumed[savedOffset](ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -83,16 +84,46 @@ func (f offsetFile) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
 	if err != nil {
 		return nil, err
 	}
-	h := offsetHandle{value, newFrameWriter(ctx, f.Key(), message.Line, dc.MaxTopicPartitions, f.group.seek)}
-	if resumed {
-		h.restore(saved.Writer)
+	seeks := batcher{message.Line, dc.MaxTopicPartitions, f.group.seek}
+	return offsetHandle{value, openCommands(ctx, f.Key(), f, seeks, saved.Writer)}, nil
+}
+
+// Judge implements lines.Grammar. A number alone moves all partitions, but it may be that of the one to move.
+func (f offsetFile) Judge(ctx context.Context, line string, cut bool) (lines.Verdict, error) {
+	if cut || len(line) == 1 && strings.Contains("+-el", line) { // a sign, earliest or latest
+		return lines.Partial, nil
 	}
-	return h, nil
+	n, err := parseNumber(strings.TrimSpace(line))
+	if mayBePartition := err == nil && n < dc.MaxTopicPartitions; !mayBePartition {
+		return lines.Whole, nil
+	}
+	g, err := f.group.store.Group(ctx, f.group.d, f.group.name)
+	if int(n) < len(g.Partitions) && (len(g.Partitions) > 1 || lines.EndsInSpace(line)) {
+		return lines.Doubtful, err
+	}
+	return lines.Whole, err
+}
+
+// Begins implements lines.Grammar.
+func (offsetFile) Begins(previous, next string) bool {
+	words := strict.Fields(next)
+	if _, err := parseNumber(strings.TrimSpace(previous)); err == nil && lines.EndsInSpace(previous) {
+		return len(words) > 1
+	}
+	_, err := parsePosition(words[0])
+	return err == nil
 }
 
 type offsetHandle struct {
 	synth.ValuePart
-	*frameWriter
+	commandWriter
+}
+
+func (h offsetHandle) Read(ctx context.Context, dst []byte, off int64) (int, error) {
+	if err := h.Sync(ctx); err != nil {
+		return 0, err
+	}
+	return h.ValuePart.Read(ctx, dst, off)
 }
 
 type savedOffset struct {
@@ -100,7 +131,7 @@ type savedOffset struct {
 	Writer savedWriter
 }
 
-// CrashState replaces that of the frameWriter, which knows nothing of the value.
+// CrashState replaces that of the commandWriter, which knows nothing of the value.
 func (offsetHandle) CrashState() (json.RawMessage, bool) { return nil, false }
 
 func (h offsetHandle) Suspend(ctx context.Context) (json.RawMessage, error) {

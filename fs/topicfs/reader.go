@@ -52,6 +52,8 @@ func (f readerFile) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
 // Messages are taken by a goroutine that outlives the read(2) that asked for them: an interrupted read must not lose
 // what the leader has leased to it, and finds it with the next one. leases.go has what happens between reads.
 type reader struct {
+	commands *synth.SavedLines // of a consumeHandle, on their way through a restart
+
 	group    group
 	form     form
 	topic    client.TopicSettings

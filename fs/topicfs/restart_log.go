@@ -15,28 +15,27 @@ import (
 
 // A savedWriter has the fields of a frameWriter.
 type savedWriter struct {
-	Framing                message.Framing
-	Rule                   lineRule
-	SawNewline, EndedEarly bool `json:",omitempty"`
+	Framing                           message.Framing
+	Rule                              lineRule
+	SawNewline, EndedEarly, CutsLines bool `json:",omitempty"`
 
 	// After a crash these are empty.
-	Tail                      []byte                   `json:",omitempty"`
+	Tail, Pieces              []byte                   `json:",omitempty"`
 	Short                     int                      `json:",omitempty"`
 	Refused, Flushed, Pausing bool                     `json:",omitempty"`
 	Closes                    *synth.SavedCloseTracker `json:",omitempty"`
 	Fence                     dc.Fence                 `json:",omitzero"`
 	Failed                    *synth.SavedError        `json:",omitempty"`
+
+	Lines *synth.SavedLines `json:",omitempty"` // of a commandWriter
 }
 
-// Suspend keeps an unfinished line unfinished.
-func (w *frameWriter) Suspend(context.Context) (json.RawMessage, error) {
-	return handover.Marshal(w.suspend())
-}
-
+// suspend keeps an unfinished line unfinished.
 func (w *frameWriter) suspend() savedWriter {
 	_ = w.turn.take(context.Background()) // fails only when ctx ends
 	defer w.turn.give()
 	saved := w.rules()
+	saved.Pieces = w.pieces
 	saved.Tail, saved.Short, saved.Refused, saved.Flushed = w.tail, w.short, w.refused, w.flushed
 	saved.Closes, saved.Fence, saved.Failed = new(w.closes.Save()), w.fence, synth.SaveError(w.failed)
 	if saved.Pausing, w.due = !w.due.IsZero(), (time.Time{}); w.pause != nil {
@@ -47,10 +46,10 @@ func (w *frameWriter) suspend() savedWriter {
 
 // rules has what decides how later writes are cut. The caller has the turn.
 func (w *frameWriter) rules() savedWriter {
-	return savedWriter{Framing: w.framing, Rule: w.rule, SawNewline: w.sawNewline, EndedEarly: w.endedEarly}
+	return savedWriter{
+		Framing: w.framing, Rule: w.rule, SawNewline: w.sawNewline, EndedEarly: w.endedEarly, CutsLines: w.cutsLines,
+	}
 }
-
-func (w *frameWriter) CrashState() (json.RawMessage, bool) { return crashState(w.settled()) }
 
 // settled tells whether all that was written is committed. It does not block.
 func (w *frameWriter) settled() (_ savedWriter, ok bool) {
@@ -76,6 +75,7 @@ func (w *frameWriter) restore(saved savedWriter) {
 	_ = w.turn.take(context.Background()) // fails only when ctx ends
 	defer w.turn.give()
 	w.rule, w.sawNewline, w.endedEarly = saved.Rule, saved.SawNewline, saved.EndedEarly
+	w.pieces, w.cutsLines = saved.Pieces, saved.CutsLines
 	w.tail, w.short, w.refused, w.flushed = saved.Tail, saved.Short, saved.Refused, saved.Flushed
 	if w.fence, w.failed = saved.Fence, saved.Failed.Restore(); saved.Closes != nil {
 		w.closes = saved.Closes.Restore()

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"time"
 
+	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/handover"
@@ -29,6 +30,8 @@ type savedReader struct {
 	Rest              []byte        `json:",omitempty"`
 	Unread, Unsettled bool          `json:",omitempty"`
 	Extended          time.Duration `json:",omitempty"`
+
+	Commands *synth.SavedLines `json:",omitempty"`
 }
 
 // Suspend gives back the messages that were not begun, sends the last acknowledgement, and has the lease of the
@@ -47,7 +50,7 @@ func (r *reader) Suspend(ctx context.Context) (json.RawMessage, error) {
 	saved := savedReader{
 		Settings: r.settings, Framing: r.topic.Framing, Partitions: r.topic.Partitions, Stopped: stopped,
 		Current: r.current, Rest: r.rest, Unread: r.unread, Unsettled: r.unsettled, Extended: r.extended,
-		Task: r.holder,
+		Task: r.holder, Commands: r.commands,
 	}
 	var held *client.HeldDelivery
 	if !stopped && (r.unread || r.unsettled) {
@@ -73,7 +76,7 @@ func (c group) resumeReader(ctx context.Context, f form, saved savedReader) (*re
 		r.cancel()
 		return nil, err
 	}
-	r.holder, r.lostAcks = saved.Task, saved.LostAcks
+	r.holder, r.lostAcks, r.commands = saved.Task, saved.LostAcks, saved.Commands
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.current, r.rest, r.unread, r.unsettled = saved.Current, saved.Rest, saved.Unread, saved.Unsettled

@@ -7,10 +7,12 @@ import (
 	"strings"
 	"time"
 
+	"missingos/fs/internal/lines"
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/message"
+	"missingos/srv/dc/strict"
 )
 
 // A settleFile takes the ids of deliveries, one at the beginning of each line: `ack`, `nack` and `extend`.
@@ -30,12 +32,33 @@ func (f settleFile) Parallel() bool { return true }
 func (f settleFile) Attr(context.Context) (synth.Attr, error) { return f.fileAttr(0o222), nil }
 
 func (f settleFile) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
-	w := newFrameWriter(ctx, f.Key(), message.JSON, dc.MaxTopicTake, f.settle) // lines, as long as `take` has any
-	saved, resumed, err := synth.Resumed[savedWriter](ctx)
-	if resumed {
-		w.restore(saved)
+	saved, _, err := synth.Resumed[savedWriter](ctx)
+	if err != nil {
+		return nil, err
 	}
-	return w, err
+	// A line may be as long as any of `take`.
+	return openCommands(ctx, f.Key(), f, batcher{message.JSON, dc.MaxTopicTake, f.settle}, saved), nil
+}
+
+// Judge implements lines.Grammar. An id alone takes effect at once: only that tells whether its lease is still valid.
+func (f settleFile) Judge(_ context.Context, line string, cut bool) (lines.Verdict, error) {
+	switch {
+	case cut, strings.Trim(line, digits+":-") == "" && (len(line) == 1 || strings.TrimRight(line, ":-") != line):
+		return lines.Partial, nil
+	case f.outcome != client.TopicAck && strings.HasSuffix(line, " ") && isID(strings.TrimSpace(line)):
+		return lines.Doubtful, nil
+	case f.outcome == client.TopicExtend && isID(line):
+		return lines.Repeatable, nil
+	}
+	return lines.Whole, nil
+}
+
+// Begins implements lines.Grammar.
+func (settleFile) Begins(_, next string) bool { return isID(strict.Fields(next)[0]) }
+
+func isID(word string) bool {
+	_, err := parseID(word)
+	return err == nil
 }
 
 // settle takes lines of `ID` or `ID DURATION`. A line may be one that was read from `take`: what follows a tab means nothing.

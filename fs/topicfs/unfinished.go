@@ -1,6 +1,7 @@
 package topicfs
 
 import (
+	"bytes"
 	"context"
 	"time"
 
@@ -16,7 +17,7 @@ const pageBytes = 4096
 type lineRule int
 
 const (
-	endsWithWrite lineRule = iota // control files, whose errors must arrive at write(2)
+	endsWithWrite lineRule = iota // each write is a message
 	endsWithPause                 // a pause of dc.TopicLinePause; the write, until the descriptor has had a newline
 	endsWithClose                 // nothing else: `unterminated hold`, and frames that begin with their length
 )
@@ -45,6 +46,13 @@ func (w *frameWriter) ruleAfter(size, kernelPageBytes int) lineRule {
 	return w.rule
 }
 
+// noteCut looks for a sign that the writer cuts its lines: a write that goes on with an unfinished one, or a newline
+// that comes by itself. A newline before a message is none, since some writers separate their messages in that way.
+func (w *frameWriter) noteCut(data []byte) {
+	alone := string(data) == "\n" && (len(w.tail) > 0 || w.endedEarly)
+	w.cutsLines = w.cutsLines || alone || len(w.tail) > 0 && !bytes.HasPrefix(data, []byte("\n"))
+}
+
 // awaitPause has the tail committed if nothing is written for dc.TopicLinePause.
 func (w *frameWriter) awaitPause() {
 	w.due = time.Now().Add(dc.TopicLinePause)
@@ -54,6 +62,9 @@ func (w *frameWriter) awaitPause() {
 func (w *frameWriter) paused() {
 	w.inBackground(func(ctx context.Context) error {
 		if w.due.IsZero() || time.Now().Before(w.due) { // a write or the close came first
+			return nil
+		}
+		if len(w.pieces) == 0 && (w.cutsLines || bytes.HasSuffix(w.tail, []byte(" "))) { // more is to come
 			return nil
 		}
 		if synth.Stopping(ctx) { // the writer has not paused, but waits for the next daemon
@@ -76,6 +87,9 @@ func (w *frameWriter) inBackground(fn func(context.Context) error) {
 // commitTail ends the unfinished line. It is tried once: after dc.Unavailable a second try could publish it twice.
 func (w *frameWriter) commitTail(ctx context.Context) error {
 	tail := w.tail
+	if len(w.pieces) > 0 {
+		tail, w.pieces = w.pieces, nil
+	}
 	w.due = time.Time{}
 	switch {
 	case len(tail) == 0 || w.refused:

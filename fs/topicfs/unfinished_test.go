@@ -188,3 +188,24 @@ func TestTextIsLinesInATopicThatIsFramedByLength(t *testing.T) {
 		tr '\0-\7\n' '0-7|' < l/log`,
 		"refused\n0002420007order 10001b0002c|0001e0002f|")
 }
+
+func TestAFirstLineInPiecesIsOneMessage(t *testing.T) {
+	m := members(t, 1)[0]
+	for i, c := range []struct{ script, want string }{
+		{`env -u PYTHONUNBUFFERED python3 -u -c 'print("order", 17, "paid")'`, "order 17 paid|"},
+		{`PYTHONUNBUFFERED=1 python3 -c 'print("order", 17)'`, "order 17|"},
+		{`printf 'order '; printf 17; echo`, "order 17|"},
+		// Without a newline each write stays a message.
+		{`printf 'a '; printf b; printf c`, "a |b|c|"},
+		{`printf 'a '; printf b; until grep -q b $t/log; do sleep 0.05; done; printf c`, "a |b|c|"},
+	} {
+		m.expect(t, show+fmt.Sprintf("t=t%d; mkdir $t; { %s; } >> $t/log; show $t", i, c.script), c.want)
+	}
+}
+
+func TestAPauseEndsNoLineOfAWriterThatCutsLines(t *testing.T) {
+	members(t, 1)[0].expect(t, show+`mkdir cuts space clock; exec 3>> cuts/log 4>> space/log 5>> clock/log
+		printf 'a\nb' >&3; printf 'c\nd' >&3; printf 'a\nb ' >&4; printf 'a\nb' >&5
+		until grep -q b clock/log; do sleep 0.05; done
+		echo e >&3; echo c >&4; show cuts; show space`, "a|bc|de|\na|b c|")
+}
