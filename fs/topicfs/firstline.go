@@ -1,7 +1,6 @@
 package topicfs
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"os"
@@ -43,8 +42,7 @@ func (w *frameWriter) keepPiece(ctx context.Context, data []byte) (kept bool, er
 // mayStartLine tells whether a descriptor's first write looks like a piece of a line. It is false if that might be
 // refused as a message, because the error must then come from this write.
 func (h *logHandle) mayStartLine(ctx context.Context, data []byte) bool {
-	literal := len(data) <= maxLiteralBytes && bytes.HasSuffix(data, []byte(" "))
-	if h.framing != message.Line || !h.fence.IsZero() || !literal && !printsUnbuffered(ctx, h.f.key) {
+	if h.framing != message.Line || !h.fence.IsZero() || !isLiteral(string(data)) && !printsUnbuffered(ctx, h.f.key) {
 		return false
 	}
 	m := client.Outgoing{Handling: &client.Handling{ToPartition: h.f.only}}
@@ -53,6 +51,13 @@ func (h *logHandle) mayStartLine(ctx context.Context, data []byte) bool {
 	quota := st.Settings.Safeguards.QuotaBytes
 	fits := quota == 0 || uint64(st.UsedBytes)+maxPiecesBytes < quota
 	return err == nil && fits && h.f.store.Check(ctx, h.f.d, []client.Outgoing{m}) == nil
+}
+
+// isLiteral tells whether text ends as a format string does before a value.
+func isLiteral(text string) bool {
+	ends := func(suffix string) bool { return strings.HasSuffix(text, suffix) }
+	mayBeBase64 := len(text)%4 == 0 && !strings.Contains(text, " ")
+	return len(text) <= maxLiteralBytes && (ends(" ") || ends(":") || ends(`:"`) || ends("=") && !mayBeBase64)
 }
 
 // printsUnbuffered tells whether the caller is an unbuffered Python whose standard output is the file with this key.

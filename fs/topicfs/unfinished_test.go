@@ -195,6 +195,8 @@ func TestAFirstLineInPiecesIsOneMessage(t *testing.T) {
 		{`env -u PYTHONUNBUFFERED python3 -u -c 'print("order", 17, "paid")'`, "order 17 paid|"},
 		{`PYTHONUNBUFFERED=1 python3 -c 'print("order", 17)'`, "order 17|"},
 		{`printf 'order '; printf 17; echo`, "order 17|"},
+		{`printf id=; echo 17`, "id=17|"},
+		{`printf '{"id":'; echo 17}`, `{"id":17}|`},
 		// Without a newline each write stays a message.
 		{`printf 'a '; printf b; printf c`, "a |b|c|"},
 		{`printf 'a '; printf b; until grep -q b $t/log; do sleep 0.05; done; printf c`, "a |b|c|"},
