@@ -59,6 +59,24 @@ for writer in writers:
         subprocess.run([sys.executable, '-Sc', copy, row, local], check=True)
         same(open(local, 'rb').read(), new)
         same(start + cat(fd), old); os.close(fd)`,
+		"shortened-while-in-a-pipe": `
+put(row, b'a long value'); fd = os.open(row, os.O_RDONLY); out, into = os.pipe()
+os.sendfile(into, fd, 0, 99); os.close(fd)
+put(writers[1], b'short'); assert os.stat(row).st_size == 5
+same(os.read(out, 99), b'a long value')`,
+		"replaced-all-the-time": `
+values = b'a' * 8, b'b' * 14, b'c' * 8, b'd' * 20000
+for writer in writers:
+    put(writer, values[0]); children = []
+    for n in range(5):
+        if pid := os.fork(): children.append(pid); continue
+        local += str(n)
+        for i in range(300):
+            with open(row if n else writer, 'rb' if n else 'wb', 0) as f:
+                if n % 2: os.fstat(f.fileno())
+                same(cat(f.fileno()), *values) if n else f.write(values[i % 4])
+        os._exit(0)
+    for pid in children: assert os.waitpid(pid, 0)[1] == 0`,
 		"about-to-be-replaced": `
 put(row, b'old'); before = os.open(row, os.O_RDONLY)
 writer = os.open(row, os.O_WRONLY | os.O_TRUNC)

@@ -45,7 +45,7 @@ func (s *Server) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, 
 	return s.create(cancel, in, name, func(f createdFile) {
 		out.EntryOut = fuse.EntryOut{}
 		s.fill(&out.Attr, f.Key(), f.attr)
-		out.NodeId = s.rememberFile(f.Node, f.place, &out.Attr, in.Pid)
+		out.NodeId = s.rememberFile(f.Node, f.place, &out.Attr, &in.InHeader)
 		o := newOpen(f.handle, f.by, out.NodeId, f.Key(), &in.InHeader, in.Flags)
 		o.user = s.addUser(o.node, &in.InHeader, in.Flags, false)
 		s.opened(o, &out.OpenOut)

@@ -100,7 +100,7 @@ func (s *Server) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse
 		}
 		return fuse.ReadResultData(buf[:n]), fuse.OK
 	}
-	o.user.read()
+	o.user.read(&in.InHeader)
 	s.raise(o.node, o.user.inode)
 	n, err := s.read(ctx, o, r, in, buf)
 	if err != nil {
@@ -163,7 +163,7 @@ func (s *Server) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (u
 	if o.replay != nil {
 		o.replay.reset()
 	}
-	o.user.write(int64(in.Offset)+int64(n), in.Pid)
+	o.user.write(&in.InHeader, int64(in.Offset)+int64(n))
 	s.raise(o.node, o.user.inode)
 	if p, ok := w.(pauser); ok && p.awaitsPause() {
 		s.noteSettling(o)
@@ -181,7 +181,7 @@ func (s *Server) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 		return st
 	}
 	defer s.record(o)
-	o.user.flush(in.Pid)
+	o.user.flush(&in.InHeader)
 	ctx, done, refused := o.by.Context(nil, &in.InHeader, dc.OpTimeout)
 	defer done()
 	if refused != nil {

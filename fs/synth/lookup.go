@@ -38,7 +38,7 @@ func (s *Server) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, o
 		}
 		return s.door.Status(ctx, err)
 	}
-	if st = s.entry(ctx, n, at.child(name), out); st == fuse.OK && out.AttrTimeout() > 0 {
+	if st = s.entry(ctx, h, n, at.child(name), out); st == fuse.OK && out.AttrTimeout() > 0 {
 		s.keepName(ctx, at, out)
 	}
 	return st
@@ -48,7 +48,7 @@ func (s *Server) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, o
 func (s *Server) Enter(cancel <-chan struct{}, h *fuse.InHeader, n Node, out *fuse.EntryOut) fuse.Status {
 	ctx, done := s.door.Context(cancel, h, dc.OpTimeout)
 	defer done()
-	return s.entry(ctx, n, place{path: room(n.Key()), unknown: true, route: &route{data: h.NodeId}}, out)
+	return s.entry(ctx, h, n, place{path: room(n.Key()), unknown: true, route: &route{data: h.NodeId}}, out)
 }
 
 // fits says whether a directory's entry can have a name; the error names the limit and not the whole name.
@@ -61,7 +61,7 @@ func fits(ctx context.Context, d Dir, name string) error {
 }
 
 // entry tells the kernel of a node.
-func (s *Server) entry(ctx context.Context, n Node, at place, out *fuse.EntryOut) fuse.Status {
+func (s *Server) entry(ctx context.Context, h *fuse.InHeader, n Node, at place, out *fuse.EntryOut) fuse.Status {
 	a, err := attrOf(ctx, target{n, at}, Node.Attr)
 	if err != nil {
 		if dc.KindOf(err) == dc.NotFound {
@@ -71,7 +71,7 @@ func (s *Server) entry(ctx context.Context, n Node, at place, out *fuse.EntryOut
 	}
 	*out = fuse.EntryOut{}
 	s.fill(&out.Attr, n.Key(), a)
-	out.NodeId = s.rememberFile(n, at, &out.Attr, threadOf(ctx))
+	out.NodeId = s.rememberFile(n, at, &out.Attr, h)
 	out.SetAttrTimeout(a.ttl())
 	return fuse.OK
 }
@@ -197,7 +197,7 @@ func (s *Server) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.A
 	}
 	if st = s.attr(ctx, &in.InHeader, out, Node.Attr); st == fuse.OK {
 		k, _ := s.inodeOf(in.NodeId)
-		k.tell(stampOf(&out.Attr), in.Pid)
+		k.setAttr(&in.InHeader, stampOf(&out.Attr))
 	}
 	return st
 }

@@ -38,7 +38,7 @@ func (s *Server) Mkdir(cancel <-chan struct{}, in *fuse.MkdirIn, name string, ou
 	failed := s.change(cancel, &in.InHeader, "mkdir", name, func(ctx context.Context, d Dir, at target) error {
 		n, err := mkdir(ctx, d, name, in.Mode&0o7777, in.Umask&0o777)
 		if err == nil {
-			st = s.entry(ctx, n, at.child(name), out)
+			st = s.entry(ctx, &in.InHeader, n, at.child(name), out)
 		}
 		return err
 	})

@@ -10,8 +10,8 @@ import (
 // raisedSize is the kernel's size of an open file that shows the size 0. Its low 32 bits, which FIONREAD uses, are 0.
 const raisedSize = 1 << 40
 
-// A notifier writes notifications (linux/fuse.h) to a FUSE device. Unlike those that drop pages or names, none of these
-// waits for a lock that a request holds, so handlers may send them. It is nil without a kernel.
+// A notifier writes notifications (linux/fuse.h) to a FUSE device. Handlers may send them, since only dropPages waits
+// for a lock that a request holds. It is nil without a kernel.
 type notifier func(message []byte) error
 
 // Attach must come before [Server.Resume] and the first request. send writes a message to the FUSE device.
@@ -47,6 +47,9 @@ func (n notifier) dropAnswers(node uint64) {
 	const noPages = math.MaxUint64 // a negative offset
 	n.send(fuse.NOTIFY_INVAL_INODE, packed(node, noPages, 0))
 }
+
+// dropPages is dropAnswers that also drops the pages. It waits for the reads of those that are being filled.
+func (n notifier) dropPages(node uint64) { n.send(fuse.NOTIFY_INVAL_INODE, packed(node, 0, 0)) }
 
 // wake makes those who sleep in a poll of an open file send another POLL. kh is the kernel's number of it, or 0.
 func (n notifier) wake(kh uint64) {

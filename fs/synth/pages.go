@@ -40,23 +40,23 @@ func (s *Server) inodeOf(id uint64) (_ *kernelInode, shared bool) {
 	return new(kernelInode), false
 }
 
-// rememberFile is [Server.remember] for the answer to a thread with the attributes a. The file gets an inode of its own
+// rememberFile is [Server.remember] for the answer to h with the attributes a. The file gets an inode of its own
 // if the usual one is needed for a copy, or has a raised size.
-func (s *Server) rememberFile(n Node, at place, a *fuse.Attr, thread uint32) uint64 {
+func (s *Server) rememberFile(n Node, at place, a *fuse.Attr, h *fuse.InHeader) uint64 {
 	if !a.IsRegular() {
 		return s.remember(n, at)
 	}
 	key, told, alone := n.Key(), stampOf(a), isParallel(n)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	alone = alone || s.repeated[thread].key == key
+	alone = alone || s.repeated[h.Pid].key == key
 	if usual := s.nodes[s.byKey[key]]; usual != nil && !alone {
-		if alone = !usual.inode.lookUp(told, thread); !alone {
+		if alone = !usual.inode.lookUp(h, told); !alone {
 			return s.rememberLocked(n, key, at, false)
 		}
 	}
 	id := s.rememberLocked(n, key, at, alone)
-	s.nodes[id].inode.lookUp(told, thread)
+	s.nodes[id].inode.lookUp(h, told)
 	return id
 }
 
@@ -70,7 +70,7 @@ func (s *Server) admit(in *fuse.OpenIn, n Node) *inodeUser {
 	defer s.mu.Unlock()
 	_, repeats := s.repeated[in.Pid]
 	delete(s.repeated, in.Pid)
-	u := k.open(&in.InHeader, in.Flags, unsized, shared && !repeats && in.Pid != 0)
+	u := k.open(&in.InHeader, in.Flags, unsized, shared && !repeats && in.Pid != 0 && s.kernel != nil)
 	if u == nil {
 		maps.DeleteFunc(s.repeated, func(_ uint32, r repeatedOpen) bool { return time.Since(r.at) > 6*dc.OpTimeout })
 		s.repeated[in.Pid] = repeatedOpen{key, time.Now()}
@@ -109,7 +109,7 @@ func (s *Server) showAttr(ctx context.Context, h *fuse.InHeader, a *fuse.Attr, s
 	if !a.IsRegular() {
 		return
 	}
-	if k, _ := s.inodeOf(h.NodeId); k.getAttr(ctx, stampOf(a), h.Pid, seeks, dc.ReplacePause) {
+	if k, _ := s.inodeOf(h.NodeId); k.getAttr(ctx, h, stampOf(a), seeks) {
 		s.raise(h.NodeId, k)
 		s.kernel.dropAnswers(h.NodeId)
 	}
@@ -145,7 +145,7 @@ func (u *inodeUser) pageState() pageState {
 	k := u.inode
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return pageState{k.told, !k.toldAt.IsZero(), k.unsized > 0 && k.told.size == 0, !u.hasContent && k.opens == 1, u.copier}
+	return pageState{k.told, k.known, k.unsized > 0 && k.told.size == 0, !u.hasContent && k.opens == 1, u.copier}
 }
 
 // isCopy tells whether a READ comes from something other than read(2) that needs care. Since Linux 6.5 all of those
@@ -178,16 +178,16 @@ func (s *Server) readPages(ctx context.Context, o *open, r Reader, in *fuse.Read
 			if n, err := r.Read(ctx, dst[:1], 0); n == 0 {
 				return 0, s.door.Status(ctx, err)
 			}
-			o.user.read()
+			o.user.read(&in.InHeader)
 		}
 		return 0, fuse.EINVAL
 	case isWhole && p.known:
-		content, st := o.user.copied(in.Pid)
-		if st != fuse.OK && faults(in.Pid) { // a mapping follows the file, and would die of an error
+		content, st := o.user.copied(&in.InHeader)
+		if st != fuse.OK && o.user.maps(callOf(in.Pid)) { // which follows the file, and would die of an error
 			break
 		}
 		if st == fuse.EINVAL {
-			content, st = s.beginCopy(ctx, o, whole, p.told, in.Pid)
+			content, st = s.beginCopy(ctx, o, whole, p.told, &in.InHeader)
 		}
 		return readAt(dst, content, off), st
 	}
@@ -196,7 +196,7 @@ func (s *Server) readPages(ctx context.Context, o *open, r Reader, in *fuse.Read
 }
 
 func (s *Server) beginCopy(
-	ctx context.Context, o *open, r WholeReader, before stamp, thread uint32,
+	ctx context.Context, o *open, r WholeReader, before stamp, h *fuse.InHeader,
 ) ([]byte, fuse.Status) {
 	content, err := r.Content(ctx)
 	if err == dc.Invalid {
@@ -205,9 +205,13 @@ func (s *Server) beginCopy(
 		return nil, s.door.Status(ctx, err)
 	}
 	t, _, _ := s.known(o.node)
-	o.user.beginCopy(content, before, isValue(t.Node))
-	o.user.joinCopy(content)
-	return o.user.copied(thread)
+	drop := func() {
+		if !s.door.ending.Load() { // or the read of a locked page might not be served any more
+			s.kernel.dropPages(o.node)
+		}
+	}
+	o.user.beginCopy(&pagedCopy{content: content, stamp: before, public: isValue(t.Node), dropPages: drop})
+	return o.user.copied(h)
 }
 
 // readFull goes on after a short read that ends before size, because a reader may leave its error to the next call.

@@ -19,6 +19,8 @@ const (
 	spliceBytes = 16 * pageBytes
 	// sleepTries is for how many milliseconds a caller is given to fall asleep in its request.
 	sleepTries = 50
+	// pageFault stands for the number of a system call.
+	pageFault = -1
 )
 
 // splicesDirectly tells whether the kernel is older than 6.5, in which splice(2) is like read(2) with direct I/O.
@@ -29,7 +31,7 @@ var splicesDirectly = sync.OnceValue(func() bool {
 	return major < 6 || major == 6 && minor < 5
 })
 
-// A systemCall has the words of /proc/TID/syscall: its number, which is -1 in a page fault, and its arguments.
+// A systemCall has the words of /proc/TID/syscall: its number and its arguments.
 type systemCall []string
 
 // callOf returns the call in which a thread waits for the daemon, or nil if the daemon cannot see it.
@@ -48,11 +50,9 @@ func callOf(thread uint32) systemCall {
 
 func (c systemCall) is(number int) bool { return len(c) > 1 && c[0] == strconv.Itoa(number) }
 
-// faults tells whether a thread is known to be reading pages for a mapping.
-func faults(thread uint32) bool {
-	c := callOf(thread)
-	copies := c.is(unix.SYS_SENDFILE) || c.is(unix.SYS_SPLICE) || c.is(unix.SYS_COPY_FILE_RANGE)
-	return c != nil && !copies && !c.is(unix.SYS_FADVISE64)
+// copies tells whether the call reads pages for something other than a mapping.
+func (c systemCall) copies() bool {
+	return c.is(unix.SYS_SENDFILE) || c.is(unix.SYS_SPLICE) || c.is(unix.SYS_COPY_FILE_RANGE) || c.is(unix.SYS_FADVISE64)
 }
 
 // sendsToPipe tells whether a thread is known to be in a sendfile(2) whose target is a pipe.
