@@ -63,7 +63,7 @@ RELEASE_STEPS += fuzz:FOR=$(FOR) soak:FOR=$(FOR) soak-overwrite:FOR=$(FOR) test-
 LONG_TEST := env DC_LONG=1 $(TEST) -tags long -timeout 120m
 LONG_COMPUTE := missingos/tests/sim missingos/storage/machine/data
 # Results are printed in this order, so a failure of the scripts does not wait for the end of the histories.
-LONG_DAEMONS := $(addprefix missingos/tests/,script chaos backup kafka etcd survive model linear upgrade)
+LONG_DAEMONS := $(addprefix missingos/tests/,script chaos backup kafka etcd plain survive model linear upgrade)
 # The first keeps 3,000 replicas on one machine, whose elections do not settle while other tests take the processors.
 LONG_ALONE := missingos/tests/bench/groups missingos/tests/trips
 

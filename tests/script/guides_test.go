@@ -47,6 +47,28 @@ func TestGuides(t *testing.T) {
 	}
 }
 
+// TestTourWithOtherTools puts each set of tools first in PATH. They copy with sendfile and splice where GNU's read.
+func TestTourWithOtherTools(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs real daemons")
+	}
+	const uutils = "/usr/lib/cargo/bin/coreutils"
+	need.Program(t, "busybox", uutils+"/cat")
+	t.Parallel()
+	busybox := t.TempDir()
+	install := exec.Command("sh", "-c", `"$(command -v busybox)" --install -s "$0"`, busybox)
+	if out, err := install.CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	for name, tools := range map[string]string{"busybox": busybox, "uutils": uutils} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := up(t, 20*time.Second)
+			followGuide(t, c, "../../README.md", "PATH="+tools+":"+c.Bin+":"+os.Getenv("PATH"))
+		})
+	}
+}
+
 func TestPostgreSQLGuide(t *testing.T) {
 	if testing.Short() || os.Geteuid() != 0 {
 		t.Skip("runs real daemons, and needs root")

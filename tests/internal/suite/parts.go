@@ -56,7 +56,7 @@ func (t *test) plainPart() part {
 		return daemons
 	case t.in("tests/etcd") && strings.HasPrefix(t.name, "TestAFullKeySpace"):
 		return keys
-	case t.in("tests/script", "tests/chaos", "tests/backup", "tests/kafka", "tests/etcd"):
+	case t.in("tests/script", "tests/chaos", "tests/backup", "tests/kafka", "tests/etcd", "tests/plain"):
 		return script
 	case t.in("tests/trips"):
 		return quiet
