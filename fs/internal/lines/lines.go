@@ -151,6 +151,8 @@ func (f *Spec) isFullBuffer(size int) bool {
 
 func (f *Spec) decode(s State, data []byte) (text []byte, err error) {
 	switch text = data; {
+	case len(data) > f.MaxBytes && f.NeedsNewline && len(lastLine(data)) > 0:
+		return nil, f.checkUnfinished(State{})
 	case len(data) > f.MaxBytes:
 		err = dc.Errorf(dc.TooLarge, "", "",
 			"%d bytes of commands exceed the limit of %d per write", len(data), f.MaxBytes)
