@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/datafs/crashtest"
+	"missingos/tests/internal/unpolled"
 )
 
 func TestEverySyncedWriteSurvivesWithWriteBack(t *testing.T) {
@@ -165,7 +166,7 @@ func (c *cluster) countDeferred(t *testing.T) {
 	for n := 1; c.writeBack && n <= nodes; n++ {
 		counters := crashtest.Count(t, c.Mount(n)+"/data")
 		if c.deferred = max(c.deferred, counters.Changes); slices.Contains(counters.Failed, "data/chaos") {
-			err := os.WriteFile(c.Mount(n)+"/data/chaos/.dc/ctl", []byte("writeback on\n"), 0)
+			err := unpolled.WriteFile(c.Mount(n)+"/data/chaos/.dc/ctl", []byte("writeback on\n"), 0)
 			t.Logf("n%d acknowledges a loss: %v", n, err)
 		}
 	}

@@ -15,6 +15,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"missingos/tests/internal/unpolled"
 )
 
 // An outcome is what a writer knows of its write.
@@ -164,7 +166,7 @@ func (w writer) write(n int, id string) (outcome, error) {
 
 // put opens, writes and closes. Synthetic trees acknowledge in write(2), data in fsync and close.
 func put(path string, how int, text string, data bool) (outcome, error) {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|how, 0o644)
+	f, err := unpolled.OpenFile(path, os.O_WRONLY|os.O_CREATE|how, 0o644)
 	if err != nil {
 		if how&os.O_EXCL != 0 {
 			return unknown, err // it may have been made, empty
@@ -207,7 +209,7 @@ func (l *ledger) count(ctx context.Context, mount, name string) {
 
 // increment tells the number that it wrote; written says that it tried, so that an error leaves the outcome unknown.
 func increment(path string) (number string, written bool, err error) {
-	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	f, err := unpolled.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return "", false, err
 	}
@@ -242,7 +244,7 @@ func flock(f *os.File) error {
 func found(mount, tree string) (map[string]int, error) {
 	ids := map[string]int{}
 	if tree == "topics" {
-		text, err := os.ReadFile(filepath.Join(mount, "topics", "chaos", "log"))
+		text, err := unpolled.ReadFile(filepath.Join(mount, "topics", "chaos", "log"))
 		return lines(ids, text), err
 	}
 	dir := filepath.Join(mount, tree, "chaos")
@@ -253,7 +255,7 @@ func found(mount, tree string) (map[string]int, error) {
 		case err != nil || e.IsDir() || e.Name() == "counter":
 			return err
 		}
-		text, err := os.ReadFile(path)
+		text, err := unpolled.ReadFile(path)
 		lines(ids, text)
 		return err
 	})
@@ -265,7 +267,7 @@ func found(mount, tree string) (map[string]int, error) {
 		return nil, err
 	}
 	for _, e := range entries {
-		text, err := os.ReadFile(filepath.Join(dir, "one", e.Name()))
+		text, err := unpolled.ReadFile(filepath.Join(dir, "one", e.Name()))
 		if err != nil {
 			return nil, err
 		}

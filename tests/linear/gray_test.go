@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"missingos/tests/internal/unpolled"
 	"missingos/tests/need"
 )
 
@@ -138,7 +139,7 @@ func (s *site) failOver(group string, f grayFailure) {
 		if l := s.leaders(healthy); leads(l) {
 			s.t.Fatalf("n%d leads again: %v", gray, l)
 		}
-		if err := os.WriteFile(s.path(healthy, "dc/kv/gray/row"), []byte("x"), 0o644); err != nil {
+		if err := unpolled.WriteFile(s.path(healthy, "dc/kv/gray/row"), []byte("x"), 0o644); err != nil {
 			s.t.Fatal(err)
 		}
 	}
@@ -174,7 +175,7 @@ type taskProcess struct{ node, pid string }
 // tasks waits until the three tasks of the job run, and gives their processes.
 func (s *site) tasks() (all [3]taskProcess) {
 	read := func(names ...string) string {
-		text, _ := os.ReadFile(filepath.Join(s.path(1, "dc/jobs/gray"), filepath.Join(names...)))
+		text, _ := unpolled.ReadFile(filepath.Join(s.path(1, "dc/jobs/gray"), filepath.Join(names...)))
 		return strings.TrimSpace(string(text))
 	}
 	await(s.t, "the tasks", func() bool {
@@ -222,9 +223,9 @@ func TestQueueAndTasksThroughGrayFailures(t *testing.T) {
 	at := func(node int) processDoor { return processDoor{fileDoor(s.path(node, "dc/topics/gray")), &killed} }
 	job := "name: gray\ntype: service\ncount: 3\ncpu: 0.1\ncommand: [sleep, \"3600\"]\n"
 	err := errors.Join(os.MkdirAll(at(1).path("groups/g"), 0o755),
-		os.WriteFile(at(1).path("groups/g/ctl"), fmt.Appendln(nil, "visibility", queueVisibility), 0),
-		os.WriteFile(at(1).path(".dc/ctl"), fmt.Appendln(nil, "partitions", queuePartitions), 0),
-		os.Mkdir(s.path(1, "dc/kv/gray"), 0o755), os.WriteFile(s.path(1, "dc/jobs/new"), []byte(job), 0))
+		unpolled.WriteFile(at(1).path("groups/g/ctl"), fmt.Appendln(nil, "visibility", queueVisibility), 0),
+		unpolled.WriteFile(at(1).path(".dc/ctl"), fmt.Appendln(nil, "partitions", queuePartitions), 0),
+		os.Mkdir(s.path(1, "dc/kv/gray"), 0o755), unpolled.WriteFile(s.path(1, "dc/jobs/new"), []byte(job), 0))
 	if err != nil {
 		t.Fatal(err)
 	}

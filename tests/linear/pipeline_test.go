@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"missingos/tests/internal/localcluster"
+	"missingos/tests/internal/unpolled"
 )
 
 // A pipelinedTable sends the operations of several clients through one txn descriptor.
@@ -68,7 +69,7 @@ func (t *pipelinedTable) sendWaiting() {
 	t.waiting = nil
 	t.mu.Unlock()
 	if t.file == nil {
-		t.file, _ = os.OpenFile(t.path, os.O_RDWR, 0)
+		t.file, _ = unpolled.OpenFile(t.path, os.O_RDWR, 0)
 	}
 	if t.file != nil && !t.exchange(calls) {
 		t.file.Close()

@@ -12,6 +12,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc/message"
+	"missingos/tests/internal/unpolled"
 )
 
 // A door is how one node's programs use the topic.
@@ -94,7 +95,7 @@ func produceRequest(items []Item) (request []byte) {
 
 func (f fileDoor) publish(_ context.Context, items []Item) error {
 	request := produceRequest(items)
-	file, err := os.OpenFile(f.path(".dc/produce"), os.O_RDWR, 0)
+	file, err := unpolled.OpenFile(f.path(".dc/produce"), os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
@@ -124,11 +125,13 @@ func (f fileDoor) take(ctx context.Context) (Item, int, func(string) error) {
 		Deliveries int
 	}
 	_ = json.Unmarshal(buf[:n], &m) // parseItem tells
-	return parseItem(m.Value), m.Deliveries, func(verb string) error { return os.WriteFile(f.path("groups/g/"+verb), []byte(m.ID), 0) }
+	return parseItem(m.Value), m.Deliveries, func(verb string) error {
+		return unpolled.WriteFile(f.path("groups/g/"+verb), []byte(m.ID), 0)
+	}
 }
 
 func (f fileDoor) log(context.Context) (items []Item, err error) {
-	text, err := os.ReadFile(f.path("log"))
+	text, err := unpolled.ReadFile(f.path("log"))
 	if err != nil {
 		return nil, err
 	}
@@ -139,6 +142,6 @@ func (f fileDoor) log(context.Context) (items []Item, err error) {
 }
 
 func (f fileDoor) drained(context.Context) bool {
-	lag, _ := os.ReadFile(f.path("groups/g/lag"))
+	lag, _ := unpolled.ReadFile(f.path("groups/g/lag"))
 	return string(lag) == "0\n"
 }

@@ -9,11 +9,13 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"missingos/tests/internal/daemons"
+	"missingos/tests/internal/unpolled"
 	"missingos/tests/linear"
 )
 
@@ -74,13 +76,41 @@ func (m *mounts) recentErrors() string {
 }
 
 func readFile(path string) (string, error) {
-	text, err := os.ReadFile(path)
+	text, err := unpolled.ReadFile(path)
 	return string(text), err
+}
+
+var valueReads atomic.Int64
+
+// readValue reads every other value as BusyBox's cat does: with sendfile(2), and with read(2) after an error.
+func readValue(path string) (text string, err error) {
+	if valueReads.Add(1)%2 == 0 {
+		return readFile(path)
+	}
+	fd, err := unix.MemfdCreate("copy", unix.MFD_CLOEXEC)
+	if err != nil {
+		return "", err
+	}
+	out := os.NewFile(uintptr(fd), "copy")
+	defer out.Close()
+	err = withFile(path, os.O_RDONLY, func(f *os.File) (err error) {
+		for n := 1; n > 0; {
+			n, err = unix.Sendfile(fd, int(f.Fd()), nil, 1<<20)
+		}
+		all := io.Reader(io.NewSectionReader(out, 0, 1<<30))
+		if err != nil {
+			all = io.MultiReader(all, f)
+		}
+		content, err := io.ReadAll(all)
+		text = string(content)
+		return err
+	})
+	return text, err
 }
 
 // withFile opens a file, uses it and closes it. It returns the first error.
 func withFile(path string, flags int, use func(*os.File) error) error {
-	f, err := os.OpenFile(path, flags, 0o666)
+	f, err := unpolled.OpenFile(path, flags, 0o666)
 	if err != nil {
 		return err
 	}

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/tests/internal/daemons"
+	"missingos/tests/internal/unpolled"
 )
 
 const (
@@ -321,7 +322,7 @@ func (f *fileTree) checkAccounting(top string, v version) error {
 		return nil
 	}
 	var got usage
-	text, err := os.ReadFile(top + "/.dc/stat.json")
+	text, err := unpolled.ReadFile(top + "/.dc/stat.json")
 	if err == nil {
 		err = json.Unmarshal(text, &got)
 	}

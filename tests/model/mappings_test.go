@@ -61,7 +61,7 @@ func startMappings(w *world) workload {
 	return workload{
 		check: func() {
 			w.await(subject, func() error { return writeFile(w.mount(1)+"/jobs/mappings/ctl", 0, "kill\n") })
-			w.await(subject, func() error { _, err := os.ReadFile(w.mount(1) + "/jobs/mappings/wait"); return err })
+			w.await(subject, func() error { _, err := readFile(w.mount(1) + "/jobs/mappings/wait"); return err })
 			check(w.mount(1))
 		},
 		checkRestored: func(mount string, _ span) { check(mount) },

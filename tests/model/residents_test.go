@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/tests/internal/daemons"
+	"missingos/tests/internal/unpolled"
 )
 
 // A resident keeps its descriptors for as long as they work, as a server does: a locked file in each tree that has
@@ -61,7 +62,7 @@ func (r *resident) step(c *client) error {
 func (r *resident) open() error {
 	r.spared = !r.faulted.Load()
 	for _, name := range r.lockedNames() {
-		f, err := os.OpenFile(r.mount(r.node)+name, os.O_RDWR|os.O_CREATE, 0o666)
+		f, err := unpolled.OpenFile(r.mount(r.node)+name, os.O_RDWR|os.O_CREATE, 0o666)
 		if err != nil {
 			return err
 		}
@@ -71,7 +72,7 @@ func (r *resident) open() error {
 		}
 	}
 	name := r.mount(r.node) + r.lockedNames()[0] + ".scratch"
-	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o666)
+	f, err := unpolled.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o666)
 	if err != nil {
 		return err
 	}

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/tests/internal/daemons"
+	"missingos/tests/internal/unpolled"
 	"missingos/tests/linear"
 )
 
@@ -148,12 +149,12 @@ func rowCall(mount string, c linear.RowCall) (answer linear.RowAnswer, sent bool
 	refusal := unix.ENOENT
 	switch c.Verb {
 	case linear.Get:
-		answer.Value, err = readFile(file)
+		answer.Value, err = readValue(file)
 	case linear.Put:
 		return putRow(file, c)
 	case linear.Create:
 		var f *os.File
-		if f, err = os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o666); err == nil {
+		if f, err = unpolled.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o666); err == nil {
 			_ = f.Close()
 		}
 		refusal = unix.EEXIST

@@ -4,9 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"strings"
 	"time"
+
+	"missingos/tests/internal/unpolled"
 )
 
 // volumeJob has two tasks that want one exclusive volume. Its holder appends its fencing token to a log, and renames a
@@ -50,7 +51,7 @@ func startVolume(w *world) workload {
 	return workload{
 		check: func() {
 			w.await("volume", func() error { return writeFile(w.mount(1)+"/jobs/volume/ctl", 0, "kill\n") })
-			w.await("volume", func() error { _, err := os.ReadFile(w.mount(1) + "/jobs/volume/wait"); return err })
+			w.await("volume", func() error { _, err := unpolled.ReadFile(w.mount(1) + "/jobs/volume/wait"); return err })
 			check(w.mount(1))
 		},
 		checkRestored: func(mount string, _ span) { check(mount) },

@@ -23,6 +23,8 @@ import (
 	"syscall"
 	"text/tabwriter"
 	"time"
+
+	"missingos/tests/internal/unpolled"
 )
 
 const (
@@ -127,7 +129,7 @@ func (c *cluster) remove() error {
 
 // checkLeader fails unless n1 leads the table's group.
 func (c *cluster) checkLeader() error {
-	ranges, err := os.ReadFile(c.table() + "/.dc/ranges")
+	ranges, err := unpolled.ReadFile(c.table() + "/.dc/ranges")
 	if err == nil && !slices.Contains(strings.Fields(string(ranges)), "n1") {
 		err = fmt.Errorf("n1 does not lead the table: %s", ranges)
 	}
@@ -159,7 +161,7 @@ func (c *cluster) measure(ctx context.Context, f fault) error {
 	if err := c.checkLeader(); err != nil {
 		return err
 	}
-	write := func() error { return os.WriteFile(c.table()+"/row", []byte("value\n"), 0o644) }
+	write := func() error { return unpolled.WriteFile(c.table()+"/row", []byte("value\n"), 0o644) }
 	if err := until(ctx, write); err != nil {
 		return err
 	}
