@@ -15,7 +15,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/internal/mounts"
-	"missingos/fs/synth"
 )
 
 // From linux/fuse.h.
@@ -46,9 +45,9 @@ type connection struct {
 	// connection has neither a thread nor a buffer.
 	blocks     bool
 	maxReaders int
-	rootID     uint32                              // the caller with this uid or gid is root: see idMap
-	first      func(inherited bool)                // see start; nil once it was called
-	poll       func(*synth.PollIn) (events uint32) // nil: go-fuse refuses the first POLL, and no other comes
+	rootID     uint32               // the caller with this uid or gid is root: see idMap
+	first      func(inherited bool) // see start; nil once it was called
+	polling
 
 	served sync.WaitGroup
 	files  atomic.Int64  // that are open
@@ -187,6 +186,13 @@ func (c *connection) admitLocked(h *fuse.InHeader) bool {
 // answer serves a pending request.
 func (c *connection) answer(request []byte) {
 	h := headerOf(request)
+	if isOpen(h) {
+		c.opens.Add(1)
+		defer c.opens.Add(-1)
+		if c.parkOpen(request) {
+			return
+		}
+	}
 	if h.Uid == c.rootID {
 		h.Uid = 0
 	}
@@ -229,18 +235,6 @@ func (c *connection) answer(request []byte) {
 	if n > 0 {
 		_ = c.send(answer[:n]) // it fails if nobody waits for it any more
 	}
-	c.finish(h)
-}
-
-// answerPoll serves a request that go-fuse does not pass on.
-func (c *connection) answerPoll(h *fuse.InHeader) {
-	var m struct {
-		header    fuse.OutHeader
-		events, _ uint32
-	}
-	m.header = fuse.OutHeader{Length: uint32(unsafe.Sizeof(m)), Unique: h.Unique}
-	m.events = c.poll((*synth.PollIn)(unsafe.Pointer(h)))
-	_ = c.send(bytesOf(&m)) // it fails if nobody waits for it any more
 	c.finish(h)
 }
 

@@ -16,7 +16,7 @@ import (
 // drainPoll is how often a connection that is being drained looks at its readers and requests.
 const drainPoll = 2 * time.Millisecond
 
-// A parkedRequest is a wait that was ended without any effect, and not answered. The next daemon serves it again.
+// A parkedRequest is a wait or an open that has had no effect and no answer. The next daemon serves it.
 type parkedRequest struct {
 	Bytes       []byte
 	Interrupted bool // the kernel says that only once
@@ -79,6 +79,7 @@ func wakeThreads() {
 func (c *connection) drain(ctx context.Context, waits func() []uint64, needed func() bool) ([]parkedRequest, error) {
 	for {
 		if needed() {
+			c.serveOpens()
 			c.unpause()
 		} else {
 			c.pause()

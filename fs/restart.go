@@ -141,6 +141,7 @@ func (s *service) suspend(ctx context.Context, next *handover.State, name string
 	if data, ok := s.data.(selfCaller); ok {
 		needed = data.CallsMount
 	}
+	c.finishPolls(ctx, needed)
 	c.recall(waits()) // first, so that the wait of a frozen task is parked and not ended
 	s.door.EndWaits()
 	saved := savedService{Crashed: s.crashed}

@@ -144,6 +144,7 @@ func serve(ctx context.Context, args []string, stderr io.Writer) error {
 	f := newFlags("run", stderr)
 	noMount := f.Bool("no-mount", false, "run without a tree")
 	metrics := f.String("metrics", "", "host:port for Prometheus metrics")
+	poll := f.Bool("poll", true, "let poll, select and epoll wait for streams")
 	pprof := f.Bool("pprof", true, "serve /debug/pprof/ at the address of --metrics")
 	reserve := f.String("reserve", "", "bytes of the disk to leave free, such as 500M; default: 5% of it")
 	deadAfter := f.Duration("dead-after", 0, "how long a silent node keeps its replicas; default 5m")
@@ -190,7 +191,7 @@ func serve(ctx context.Context, args []string, stderr io.Writer) error {
 	return runService(ctx, *delegated, node.Config{
 		Dir: f.dir, Listen: f.listen, Mount: f.mount, NoMount: *noMount, Metrics: *metrics, ReserveBytes: reserveBytes, DeadAfter: *deadAfter, CompareEvery: *compareEvery, Labels: labels,
 		SnapshotRate: int64(snapshotRate), RepairRate: int64(repairRate), ScrubEvery: *scrubEvery, StoreBytes: int64(storeBytes), SessionTTL: *sessionTTL,
-		Advertise: f.advertise, Peers: *peers, Poll: true,
+		Advertise: f.advertise, Peers: *peers, Poll: *poll,
 		Shim: shimCommand(), Keeper: shimCommand(), Trees: *trees, NoPprof: !*pprof, CertLifetime: *certLifetime,
 		Log: slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level})),
 	})

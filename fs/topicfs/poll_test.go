@@ -110,3 +110,18 @@ except OSError as e: print(e.strerror)`
 	s.Crash()
 	s.Want(`wait; cat $TMP/out`, "Stale file handle")
 }
+
+// After a recent poll, a restart leaves the last opens to the next daemon.
+func TestOpensThatArePolledGoOnOverARestart(t *testing.T) {
+	s := pollShell(t)
+	s.Want("export FLAG=$TMP/flag; "+inPython("opens", `
+sent = 0
+while not os.path.exists(os.environ['FLAG']):
+    fd = os.open('log', os.O_WRONLY | os.O_APPEND)
+    assert select.select([], [fd], [])[1]
+    sent += os.write(fd, b'x\n'); os.close(fd)
+assert os.stat('log').st_size == sent`)+` >$TMP/out 2>&1 & await '[ -s opens/log ]'`, "")
+	s.Restart()
+	s.Restart()
+	s.Want(`touch $FLAG; wait; cat $TMP/out`, "")
+}
