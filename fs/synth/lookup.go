@@ -87,6 +87,7 @@ func (s *Server) fill(out *fuse.Attr, key string, a Attr) {
 		Atime: sec, Mtime: sec, Ctime: sec, Atimensec: nsec, Mtimensec: nsec, Ctimensec: nsec,
 	}
 	out.Uid, out.Gid = a.UID, a.GID
+	out.Ino += uint64(a.Generation)
 	if a.IsDir {
 		out.Mode |= unix.S_IFDIR
 		out.Nlink = max(out.Nlink, 2)

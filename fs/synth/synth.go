@@ -38,6 +38,8 @@ type Attr struct {
 	Target string
 
 	content *[]byte // that was made in order to know Size
+	// Generation tells apart the files that have one key in turn. It is added to the inode number, for `tail -F`.
+	Generation uint32
 }
 
 // A Dir is a directory.
