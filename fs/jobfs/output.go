@@ -20,6 +20,8 @@ import (
 type growing interface {
 	span(ctx context.Context) (*work.Span, error)
 	read(ctx context.Context, dst []byte, off int64) (int, error)
+	// generation is 0 for the first run or attempt, and differs for each later one.
+	generation() uint32
 	// save and restore keep which run or attempt it shows.
 	save(*savedWindow)
 	restore(savedWindow)
@@ -59,7 +61,7 @@ func (w *window) Attr(ctx context.Context) (synth.Attr, error) {
 	}
 	a := w.attr
 	w.seen.End = max(w.seen.End, span.GetEnd())
-	a.Size = w.seen.End - w.seen.Start
+	a.Size, a.Generation = w.seen.End-w.seen.Start, w.of.generation()
 	return a, nil
 }
 
@@ -142,24 +144,25 @@ func (w *window) read(ctx context.Context, dst []byte, off int64) (n int, err er
 }
 
 func (j *job) log(key string) synth.Node {
-	return &window{job: j, key: key, attr: j.owned(0o400), of: &jobLog{room: j.room, run: max(j.id, j.record.Child)}}
+	return &window{job: j, key: key, attr: j.owned(0o400), of: &jobLog{job: j, run: max(j.id, j.record.Child)}}
 }
 
 // jobLog is of a cron job that of its latest run.
 type jobLog struct {
-	room *room
-	run  uint64
+	job *job
+	run uint64
 }
 
+func (l *jobLog) generation() uint32        { return uint32(l.run - l.job.id) }
 func (l *jobLog) save(saved *savedWindow)   { saved.Run = l.run }
 func (l *jobLog) restore(saved savedWindow) { l.run = saved.Run }
 
 func (l *jobLog) span(ctx context.Context) (*work.Span, error) {
-	return l.room.archive.LogSpan(ctx, l.run)
+	return l.job.room.archive.LogSpan(ctx, l.run)
 }
 
 func (l *jobLog) read(ctx context.Context, dst []byte, off int64) (int, error) {
-	return l.room.archive.ReadLog(ctx, l.run, dst, off)
+	return l.job.room.archive.ReadLog(ctx, l.run, dst, off)
 }
 
 func (t task) output(key string, stream work.Look_At) synth.Node {
@@ -173,6 +176,12 @@ type taskOutput struct {
 
 	mu   sync.Mutex
 	last *work.Task
+}
+
+func (o *taskOutput) generation() uint32 {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return max(o.last.GetAttempt(), 1) - 1
 }
 
 func (o *taskOutput) save(saved *savedWindow) {
