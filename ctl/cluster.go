@@ -224,7 +224,7 @@ func runCall(ctx context.Context, env *Env, _ any, args []string) error {
 	if strings.HasSuffix(path, "/.dc/txn") {
 		return until(ctx, func() error { return callTxn(env, path) })
 	}
-	return until(ctx, func() error { return call(env, path, env.Stdin) }) // the answer may be a stream
+	return until(ctx, func() error { return call(env, path, wholeRequests(path, env.Stdin)) }) // the answer may be a stream
 }
 
 // call writes a request into a clone file and copies the answer to standard output.
@@ -234,7 +234,8 @@ func call(env *Env, path string, request io.Reader) error {
 		return err
 	}
 	defer f.Close()
-	if _, err := io.Copy(onlyWriter{f}, request); err != nil {
+	// Large writes keep an interrupt from falling between the parts of a request.
+	if _, err := io.CopyBuffer(onlyWriter{f}, request, make([]byte, dc.MiB)); err != nil {
 		return err
 	}
 	_, err = io.Copy(env.Stdout, onlyReader{f})

@@ -7,13 +7,13 @@ import (
 	"context"
 	"io"
 	"os"
-	"time"
+	"path/filepath"
 
 	"missingos/srv/dc"
 )
 
-// signalLag allows for the time between a signal and the end of the context. A pipe can end in between.
-const signalLag = 10 * time.Millisecond
+// maxHeldBytes is more than any row or request.
+const maxHeldBytes = 16 * dc.MiB
 
 type readerFunc func([]byte) (int, error)
 
@@ -28,8 +28,8 @@ func interruptible(ctx context.Context, r io.Reader) io.Reader {
 			return n, err
 		}
 		if f, ok := r.(*os.File); ok {
-			if info, err := f.Stat(); err == nil && info.Mode()&os.ModeNamedPipe != 0 {
-				time.Sleep(signalLag)
+			if info, err := f.Stat(); err == nil && info.Mode()&(os.ModeNamedPipe|os.ModeSocket) != 0 {
+				awaitSentSignals(ctx)
 			}
 		}
 		return n, cmp.Or(ctx.Err(), io.EOF)
@@ -42,14 +42,30 @@ func (e Env) withInterruptibleInput(ctx context.Context) *Env {
 	return &e
 }
 
+// wholeRequests holds back what the file at path would act on if r failed in the middle of it.
+func wholeRequests(path string, r io.Reader) io.Reader {
+	switch filepath.Base(path) {
+	case "ack", "all", "consume", "ctl", "extend", "load", "log", "nack", "register", "session", "when":
+		return wholeLines(r) // each line counts by itself, and the input may be endless
+	}
+	return wholeInput(r)
+}
+
+// wholeInput holds back everything until r ends without an error.
+func wholeInput(r io.Reader) io.Reader { return holdBack(r, func([]byte) int { return 0 }) }
+
 // wholeLines holds back an unfinished line until r ends without an error. Closing a file of the tree would store it.
 func wholeLines(r io.Reader) io.Reader {
-	const maxHeld = 16 * dc.MiB // more than any row
+	return holdBack(r, func(data []byte) int { return bytes.LastIndexByte(data, '\n') + 1 })
+}
+
+// holdBack passes on as many bytes as complete says. The rest follows at the end of r, or when it is too long.
+func holdBack(r io.Reader, complete func(data []byte) int) io.Reader {
 	s := bufio.NewScanner(r)
-	s.Buffer(make([]byte, dc.MiB), maxHeld)
+	s.Buffer(make([]byte, dc.MiB), maxHeldBytes)
 	s.Split(func(data []byte, atEnd bool) (int, []byte, error) {
-		n := bytes.LastIndexByte(data, '\n') + 1
-		if n == 0 && (len(data) == maxHeld || atEnd && s.Err() == nil) {
+		n := complete(data)
+		if n == 0 && (len(data) == maxHeldBytes || atEnd && s.Err() == nil) {
 			n = len(data)
 		}
 		if n == 0 {

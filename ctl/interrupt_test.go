@@ -61,7 +61,8 @@ func TestInputThatAnInterruptHasCutIsNotStored(t *testing.T) {
 	for line, file := range map[string]string{
 		"lock cas config 1": "lock/.dc/txn", "call lock/.dc/txn": "lock/.dc/txn", "call jobs/new": "jobs/new",
 		"kv load t": "kv/t/.dc/load", "topic publish t": "topics/t/.dc/produce",
-		"topic publish --raw t": "topics/t/.dc/produce",
+		"topic publish --raw t": "topics/t/.dc/produce", "call topics/t/.dc/produce": "topics/t/.dc/produce",
+		"call kv/t/.dc/load": "kv/t/.dc/load", "call jobs/j/spec": "jobs/j/spec", "call jobs/j/ctl": "jobs/j/ctl",
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			mount := t.TempDir()

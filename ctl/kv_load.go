@@ -73,7 +73,7 @@ func kvLoad() *Command {
 				return err
 			}
 			args = append(args, "-")
-			return until(ctx, func() error { return runKVLoad(env.withInterruptibleInput(ctx), o, args[0], args[1]) })
+			return until(ctx, func() error { return runKVLoad(ctx, env, o, args[0], args[1]) })
 		},
 	}
 }
@@ -102,7 +102,7 @@ func (o *loadOptions) settleFormat() error {
 	return o.csv.check()
 }
 
-func runKVLoad(env *Env, o *loadOptions, table, file string) error {
+func runKVLoad(ctx context.Context, env *Env, o *loadOptions, table, file string) error {
 	rows := env.Stdin
 	if file != "-" {
 		f, err := os.Open(file)
@@ -112,6 +112,7 @@ func runKVLoad(env *Env, o *loadOptions, table, file string) error {
 		defer f.Close()
 		rows = f
 	}
+	rows = interruptible(ctx, rows) // a named file can be a pipe too
 	if o.format == "binary" {
 		return o.send(env, table, rows, nil)
 	}

@@ -2,10 +2,7 @@
 package main
 
 import (
-	"context"
 	"os"
-	"os/signal"
-	"syscall"
 
 	_ "missingos/cmd/dcctl/internal/startgc"
 	"missingos/ctl"
@@ -15,7 +12,7 @@ func main() {
 	if status, is := ctl.SlurmMain(os.Args); is {
 		os.Exit(status)
 	}
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	ctx, stop := ctl.SignalContext()
 	env := &ctl.Env{Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Getenv: os.Getenv}
 	status := ctl.Main(ctx, env, os.Args[1:])
 	stop()
