@@ -108,7 +108,9 @@ type value struct {
 }
 
 func versionOf(r client.KVRow, data []byte) valuefile.Version {
-	return valuefile.Version{Revision: r.Revision, Size: r.Size, Data: data, Expires: r.Expires, Perm: r.Perm()}
+	return valuefile.Version{
+		Revision: r.Revision, Size: r.Size, Data: data, Expires: r.Expires, Perm: r.Perm(), Edits: r.Edits,
+	}
 }
 
 // Get also reads a row that has replaced the opened one (mv): whoever opens a row while it is replaced must see one
@@ -119,6 +121,7 @@ func (v *value) Get(ctx context.Context, data bool) (valuefile.Version, error) {
 		err = v.removed("kv.get")
 	}
 	if err == nil && r.Created != v.opened {
+		r.Edits = "" // they are not those of the opened row
 		if err := synth.CheckOpen(ctx, v.locks.name, r.Perm(), unix.O_RDONLY); err != nil {
 			return valuefile.Version{}, err
 		}

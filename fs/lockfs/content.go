@@ -26,7 +26,7 @@ type shared struct {
 type content struct{ h *handle }
 
 func versionOf(f client.LockFile) valuefile.Version {
-	return valuefile.Version{Revision: f.Version, Size: f.Size, Data: f.Value}
+	return valuefile.Version{Revision: f.Version, Size: f.Size, Data: f.Value, Edits: f.Edits}
 }
 
 func fetch(ctx context.Context, s Store, path string, data bool) (client.LockFile, error) {
@@ -52,7 +52,7 @@ func (v content) Get(ctx context.Context, data bool) (valuefile.Version, error) 
 func (v content) Put(ctx context.Context, c valuefile.Change) (dc.Revision, error) {
 	switch {
 	case c.IfRevision != 0:
-		return v.put(ctx, client.LockPut{Value: c.Result, IfVersion: c.IfRevision})
+		return v.put(ctx, swap(c, c.Result, c.IfRevision))
 	case c.How == client.KVReplace || c.How == client.KVAppend:
 		return v.put(ctx, client.LockPut{Value: c.Data, Append: c.How == client.KVAppend})
 	}
@@ -62,11 +62,20 @@ func (v content) Put(ctx context.Context, c valuefile.Change) (dc.Revision, erro
 		if err != nil {
 			return 0, err
 		}
-		revision, err := v.put(ctx, client.LockPut{Value: c.Apply(old.Data), IfVersion: old.Revision})
+		revision, err := v.put(ctx, swap(c, c.Apply(old.Data), old.Revision))
 		if dc.KindOf(err) != dc.Conflict || try == tries {
 			return revision, err
 		}
 	}
+}
+
+// swap is the put of the value that c makes of the revision old.
+func swap(c valuefile.Change, value []byte, old dc.Revision) client.LockPut {
+	p := client.LockPut{Value: value, IfVersion: old}
+	if c.How == client.KVPatch {
+		p.PatchOffset, p.PatchLength = uint32(c.Offset), uint32(len(c.Data))
+	}
+	return p
 }
 
 func (v content) put(ctx context.Context, p client.LockPut) (dc.Revision, error) {

@@ -36,10 +36,10 @@ type Attr struct {
 	Until time.Time
 	// Target, if set, makes it a symbolic link.
 	Target string
-
-	content *[]byte // that was made in order to know Size
 	// Generation tells apart the files that have one key in turn. It is added to the inode number, for `tail -F`.
 	Generation uint32
+
+	content *[]byte // that was made in order to know Size
 }
 
 // A Dir is a directory.

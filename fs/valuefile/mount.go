@@ -9,6 +9,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/edits"
 )
 
 const (
@@ -25,6 +26,7 @@ type Version struct {
 	Data     []byte    // shared, never changed; nil if it was not fetched
 	Expires  time.Time // zero: never
 	Perm     dc.Perm   // of a row, whose name another row may take under an open descriptor
+	Edits    edits.Log `json:"-"` // comes with Data
 }
 
 func (v Version) hasData() bool { return v.Revision != 0 && int64(len(v.Data)) == v.Size }

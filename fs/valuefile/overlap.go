@@ -8,11 +8,16 @@ import (
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/edits"
 )
 
 // Other descriptors can append to a value, or write into it, after one has truncated it. That truncation may not be
 // committed yet, and must not be while the descriptor could still turn out to be for a lock. So this node's writes are
-// noted, and the truncation is put before them afterwards. Those of other nodes can only be reported.
+// noted, and the truncation is put before them afterwards. If other nodes have written too, the value's own
+// [edits.Log] says where. What that cannot tell is reported.
+
+// mergeTries bounds how often a truncation gives way to further writes of other nodes.
+const mergeTries = 16
 
 // An overlap is what other descriptors of this node have written since one has truncated or last written the value.
 type overlap struct {
@@ -93,25 +98,84 @@ func (h *Handle) mergeOverlap(ctx context.Context, writing bool) error {
 			return dc.Wrap(err, "truncate", "")
 		}
 	}
-	h.cancelTruncation()
-	w.base = Version{Revision: now.Revision, Size: int64(len(o.data)), Data: o.data}
-	w.previous, w.made, w.whole, w.truncated = nil, false, true, false // an undo would take back the others' writes
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.overlap, h.loaded = &overlap{data: o.data, size: w.base.Size}, false
+	h.adopt(o.data, now.Revision)
 	return nil
 }
 
-// checkOvertaken returns dc.Stale if a write has come before the truncation that is due, and has kept old bytes.
-func (h *Handle) checkOvertaken(ctx context.Context) error {
+// adopt makes what others have written since the truncation the descriptor's own value.
+func (h *Handle) adopt(data []byte, revision dc.Revision) {
 	w := &h.writer
+	h.cancelTruncation()
+	w.base = Version{Revision: revision, Size: int64(len(data)), Data: data}
+	w.previous, w.made, w.whole, w.truncated = nil, false, true, false // an undo would take back the others' writes
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.overlap, h.loaded = &overlap{data: data, size: w.base.Size}, false
+}
+
+// mergeEdits removes the bytes from before a truncation that the writes of other nodes have overtaken.
+func (h *Handle) mergeEdits(ctx context.Context) error {
+	for range mergeTries {
+		now, err := h.present(ctx)
+		if err != nil {
+			return unlessRemoved(err)
+		}
+		data, ok := h.writtenSince(now)
+		if !ok {
+			return h.checkKept(ctx, now)
+		}
+		c := Change{How: client.KVReplace, Data: data, Result: data, IfRevision: now.Revision}
+		revision, err := h.store.Put(client.WithReplacement(ctx, h.writer.replacement), c)
+		if err == nil {
+			h.adopt(data, revision)
+			return nil
+		}
+		if !overtaken(err) {
+			return dc.Wrap(err, "truncate", "")
+		}
+		if err := h.announce(ctx); err != nil { // other nodes' appends then wait for the next try
+			return err
+		}
+	}
+	return h.errNotEmptied(ctx)
+}
+
+// writtenSince returns what a local file would hold in place of now. Unless the descriptor is being closed, a write in
+// place may be the start of a replacement, with which its own writes must not be mixed.
+func (h *Handle) writtenSince(now Version) ([]byte, bool) {
+	w := &h.writer
+	if _, noted := h.currentOverlap(); !noted || !now.hasData() || w.base.Size == 0 {
+		return nil, false
+	}
+	old := edits.Version{Revision: w.base.Revision, Size: uint64(w.base.Size)}
+	return now.Edits.Since(old, now.Data, now.Revision, w.due != atClose)
+}
+
+// checkOvertaken returns dc.Stale if a write has come before the truncation that is due, and old bytes will stay.
+func (h *Handle) checkOvertaken(ctx context.Context) error {
 	now, err := h.present(ctx)
-	if err != nil || now.Revision == w.base.Revision {
+	if err != nil {
 		return unlessRemoved(err)
+	}
+	if _, ok := h.writtenSince(now); ok {
+		return nil
+	}
+	return h.checkKept(ctx, now)
+}
+
+// checkKept returns dc.Stale if now may have bytes from before the truncation that is due.
+func (h *Handle) checkKept(ctx context.Context, now Version) error {
+	w := &h.writer
+	if w.due == never || now.Revision == w.base.Revision {
+		return nil
 	}
 	if o, noted := h.currentOverlap(); !noted || o.explains(now) || !mayKeep(now, w.base, w.due) {
 		return nil
 	}
+	return h.errNotEmptied(ctx)
+}
+
+func (h *Handle) errNotEmptied(ctx context.Context) error {
 	return dc.Errorf(dc.Stale, "truncate", synth.PathOf(ctx, h.key), "the value was not emptied: somebody else wrote "+
 		"to it before the truncation was committed, and it may still have its old bytes; use truncate -s 0")
 }

@@ -286,7 +286,7 @@ func (h *Handle) truncateNow(ctx context.Context, when due) error {
 	revision, err := h.store.Put(client.WithReplacement(ctx, w.replacement),
 		Change{How: client.KVReplace, IfRevision: w.base.Revision, Strict: true})
 	if overtaken(err) {
-		return h.checkOvertaken(ctx)
+		return h.mergeEdits(ctx)
 	}
 	if err != nil {
 		return dc.Wrap(err, "truncate", "")

@@ -188,9 +188,13 @@ func (h *Handle) commit(ctx context.Context, c Change) error {
 	revision, err := h.store.Put(step, conditional)
 	if dc.KindOf(err) == dc.Conflict {
 		if w.made = false; !w.whole || w.replacement == nil || h.appends() {
-			if w.previous, w.whole = nil, false; h.appends() && c.How == client.KVReplace {
+			if h.appends() && c.How == client.KVReplace {
+				if err := h.mergeEdits(ctx); err != nil {
+					return err
+				}
 				c.How = client.KVAppend
 			}
+			w.previous, w.whole = nil, false
 			return h.commit(ctx, c)
 		}
 		ours := w.base

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/edits"
 	"missingos/srv/dc/jsonfield"
 	"missingos/srv/dcpb"
 	"missingos/srv/internal/lease/holder"
@@ -30,6 +31,7 @@ type KVRow struct {
 	// Reserving, in the result of a put with Reserve, says that a put with Release must follow unless the row is
 	// completed or removed.
 	Reserving bool
+	Edits     edits.Log `json:"-"` // only if the value was read too
 }
 
 // KVHow says how a put changes a value.
@@ -250,11 +252,12 @@ type rowRecord interface {
 	GetUid() uint32
 	GetGid() uint32
 	GetReserving() bool
+	GetEdits() []byte
 }
 
 func kvRow(r rowRecord) KVRow {
 	row := KVRow{Dir: r.GetDir(), Size: int64(r.GetSize()), Revision: dc.Revision(r.GetRevision()), Created: dc.Revision(r.GetCreated()), Mode: r.GetMode(), UID: r.GetUid(), GID: r.GetGid()}
-	row.Reserving = r.GetReserving()
+	row.Reserving, row.Edits = r.GetReserving(), edits.Log(r.GetEdits())
 	if r.GetMtimeMs() != 0 {
 		row.ModTime = time.UnixMilli(r.GetMtimeMs())
 	}

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/edits"
 	"missingos/srv/dcpb"
 	"missingos/srv/internal/lease/holder"
 	"missingos/storage/command"
@@ -84,6 +85,8 @@ type LockFile struct {
 	Entries   int    // from Txn: a directory that was listed; so many of its files follow
 	Denied    bool   // in such a list: the caller may not read the file, and has no Value or Version
 	Key       bool   // a file of a key space
+
+	Edits edits.Log `json:"-"` // from Read only
 }
 
 func lockFile(f *dcpb.LockFileInfo) LockFile {
@@ -91,7 +94,7 @@ func lockFile(f *dcpb.LockFileInfo) LockFile {
 		Path: f.GetPath(), Dir: f.GetDir(), Created: dc.Revision(f.GetCreated()), Version: dc.Revision(f.GetVersion()), Size: int64(f.GetSize()),
 		Mode: f.GetMode(), UID: f.GetUid(), GID: f.GetGid(), ModTime: time.UnixMilli(f.GetMtimeMs()), Ephemeral: f.GetEphemeral(),
 		Value: f.GetValue(), Absent: f.GetAbsent(), Entries: int(f.GetEntries()), Denied: f.GetDenied(),
-		Key: f.GetKey(),
+		Key: f.GetKey(), Edits: edits.Log(f.GetEdits()),
 	}
 }
 
@@ -104,6 +107,9 @@ type LockPut struct {
 	IfCreated dc.Revision // dc.Stale unless it is the file made at this revision
 	Guard     *LockLease  // dc.Stale unless this lock is still held when the write is applied
 	Mode      uint32      // of a file that is made by it; 0: 0666
+
+	// PatchLength, if not 0, says that Value is that of IfVersion with so many bytes written at PatchOffset.
+	PatchOffset, PatchLength uint32
 }
 
 // lockCall runs one request in the lock group.
@@ -263,7 +269,7 @@ func (l *Lock) Put(ctx context.Context, path string, p LockPut) (LockFile, error
 	who, _ := dc.PrincipalOf(ctx)
 	put := &command.LockPut{
 		Path: path, Value: p.Value, Append: p.Append, MustExist: p.MustExist, IfVersion: uint64(p.IfVersion), IfCreated: uint64(p.IfCreated),
-		Mode: p.Mode, Uid: who.UID, Gid: who.GID,
+		Mode: p.Mode, Uid: who.UID, Gid: who.GID, PatchOffset: p.PatchOffset, PatchLength: p.PatchLength,
 	}
 	if p.Guard != nil {
 		if err := p.Guard.Err(); err != nil {
@@ -288,7 +294,7 @@ func (l *Lock) putAlone(ctx context.Context, p *command.LockPut) (*command.LockO
 		l.c.shortLeases.GiveUp(h.Seq, 0, p.Path)
 		return c.Put(ctx, &dcpb.LockPutRequest{
 			Header: h, Path: p.Path, Value: p.Value, Append: p.Append, MustExist: p.MustExist, IfVersion: p.IfVersion, IfCreated: p.IfCreated, Guard: guard, Mode: p.Mode,
-			Replacement: replacementOf(ctx).ident(),
+			Replacement: replacementOf(ctx).ident(), PatchOffset: p.PatchOffset, PatchLength: p.PatchLength,
 		})
 	})
 	f := out.GetFile()

@@ -792,6 +792,7 @@ type KVRowInfo struct {
 	Gid           uint32                 `protobuf:"varint,9,opt,name=gid,proto3" json:"gid,omitempty"`
 	ExpiresMs     int64                  `protobuf:"varint,10,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"` // when it goes, cluster clock; 0: it stays
 	Reserving     bool                   `protobuf:"varint,130,opt,name=reserving,proto3" json:"reserving,omitempty"`                 // see command.KVRow
+	Edits         []byte                 `protobuf:"bytes,150,opt,name=edits,proto3" json:"edits,omitempty"`                          // see command.KVRow; only beside the value
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -901,6 +902,13 @@ func (x *KVRowInfo) GetReserving() bool {
 		return x.Reserving
 	}
 	return false
+}
+
+func (x *KVRowInfo) GetEdits() []byte {
+	if x != nil {
+		return x.Edits
+	}
+	return nil
 }
 
 type KVGetRequest struct {
@@ -3738,7 +3746,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"\aholders\x18\x01 \x03(\v2\x1c.dc.command.v1.KVValueHolderR\aholders\"k\n" +
 	"\x0eKVCarryRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x122\n" +
-	"\acommand\x18\x02 \x01(\v2\x18.dc.command.v1.KVCommandR\acommand\"\x8a\x02\n" +
+	"\acommand\x18\x02 \x01(\v2\x18.dc.command.v1.KVCommandR\acommand\"\xa1\x02\n" +
 	"\tKVRowInfo\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\bR\x03dir\x12\x12\n" +
@@ -3752,7 +3760,8 @@ const file_kv_service_proto_rawDesc = "" +
 	"\n" +
 	"expires_ms\x18\n" +
 	" \x01(\x03R\texpiresMs\x12\x1d\n" +
-	"\treserving\x18\x82\x01 \x01(\bR\treserving\"\xb4\x02\n" +
+	"\treserving\x18\x82\x01 \x01(\bR\treserving\x12\x15\n" +
+	"\x05edits\x18\x96\x01 \x01(\fR\x05edits\"\xb4\x02\n" +
 	"\fKVGetRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +

@@ -242,6 +242,7 @@ type LockFileInfo struct {
 	Entries       uint32                 `protobuf:"varint,13,opt,name=entries,proto3" json:"entries,omitempty"` // of a transaction: a directory that was listed; so many of its files follow
 	Denied        bool                   `protobuf:"varint,14,opt,name=denied,proto3" json:"denied,omitempty"`   // in such a list: the caller may not read the file, and its value is left out
 	Key           bool                   `protobuf:"varint,40,opt,name=key,proto3" json:"key,omitempty"`         // a file of a key space
+	Edits         []byte                 `protobuf:"bytes,150,opt,name=edits,proto3" json:"edits,omitempty"`     // see command.LockFile; only beside the value
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -379,6 +380,13 @@ func (x *LockFileInfo) GetKey() bool {
 		return x.Key
 	}
 	return false
+}
+
+func (x *LockFileInfo) GetEdits() []byte {
+	if x != nil {
+		return x.Edits
+	}
+	return nil
 }
 
 type LockStatRequest struct {
@@ -1001,7 +1009,9 @@ type LockPutRequest struct {
 	IfCreated     uint64                 `protobuf:"varint,7,opt,name=if_created,json=ifCreated,proto3" json:"if_created,omitempty"`
 	Guard         *LockGuard             `protobuf:"bytes,8,opt,name=guard,proto3" json:"guard,omitempty"`
 	Mode          uint32                 `protobuf:"varint,9,opt,name=mode,proto3" json:"mode,omitempty"`
-	Replacement   uint64                 `protobuf:"fixed64,10,opt,name=replacement,proto3" json:"replacement,omitempty"` // not 0: the put is a step of this replacement, and readers wait for its end
+	Replacement   uint64                 `protobuf:"fixed64,10,opt,name=replacement,proto3" json:"replacement,omitempty"`                    // not 0: the put is a step of this replacement, and readers wait for its end
+	PatchOffset   uint32                 `protobuf:"varint,151,opt,name=patch_offset,json=patchOffset,proto3" json:"patch_offset,omitempty"` // see command.LockPut
+	PatchLength   uint32                 `protobuf:"varint,152,opt,name=patch_length,json=patchLength,proto3" json:"patch_length,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1102,6 +1112,20 @@ func (x *LockPutRequest) GetMode() uint32 {
 func (x *LockPutRequest) GetReplacement() uint64 {
 	if x != nil {
 		return x.Replacement
+	}
+	return 0
+}
+
+func (x *LockPutRequest) GetPatchOffset() uint32 {
+	if x != nil {
+		return x.PatchOffset
+	}
+	return 0
+}
+
+func (x *LockPutRequest) GetPatchLength() uint32 {
+	if x != nil {
+		return x.PatchLength
 	}
 	return 0
 }
@@ -3636,7 +3660,7 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12 \n" +
 	"\vreplacement\x18\x03 \x01(\x06R\vreplacement\x12\x10\n" +
 	"\x03end\x18\x04 \x01(\bR\x03end\x12)\n" +
-	"\x04ends\x18\x05 \x03(\v2\x15.dc.v1.ReplacementEndR\x04ends\"\xdf\x02\n" +
+	"\x04ends\x18\x05 \x03(\v2\x15.dc.v1.ReplacementEndR\x04ends\"\xf6\x02\n" +
 	"\fLockFileInfo\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\bR\x03dir\x12\x18\n" +
@@ -3653,7 +3677,8 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x06absent\x18\f \x01(\bR\x06absent\x12\x18\n" +
 	"\aentries\x18\r \x01(\rR\aentries\x12\x16\n" +
 	"\x06denied\x18\x0e \x01(\bR\x06denied\x12\x10\n" +
-	"\x03key\x18( \x01(\bR\x03key\"\x9f\x02\n" +
+	"\x03key\x18( \x01(\bR\x03key\x12\x15\n" +
+	"\x05edits\x18\x96\x01 \x01(\fR\x05edits\"\x9f\x02\n" +
 	"\x0fLockStatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
@@ -3707,7 +3732,7 @@ const file_lock_service_proto_rawDesc = "" +
 	"\tLockGuard\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x18\n" +
 	"\asession\x18\x02 \x01(\x04R\asession\x12\x14\n" +
-	"\x05owner\x18\x03 \x01(\x04R\x05owner\"\xb4\x02\n" +
+	"\x05owner\x18\x03 \x01(\x04R\x05owner\"\xfc\x02\n" +
 	"\x0eLockPutRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
@@ -3722,7 +3747,9 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x05guard\x18\b \x01(\v2\x10.dc.v1.LockGuardR\x05guard\x12\x12\n" +
 	"\x04mode\x18\t \x01(\rR\x04mode\x12 \n" +
 	"\vreplacement\x18\n" +
-	" \x01(\x06R\vreplacement\"\x8d\x01\n" +
+	" \x01(\x06R\vreplacement\x12\"\n" +
+	"\fpatch_offset\x18\x97\x01 \x01(\rR\vpatchOffset\x12\"\n" +
+	"\fpatch_length\x18\x98\x01 \x01(\rR\vpatchLength\"\x8d\x01\n" +
 	"\x10LockBatchRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12.\n" +
 	"\x05batch\x18\x02 \x01(\v2\x18.dc.command.v1.LockBatchR\x05batch\x12\"\n" +

@@ -250,6 +250,7 @@ func (p *proposal) encodeWithVerdicts(
 	c := kv.Command(cmp.Or(p.version, latest), p.op)
 	c.Origins = t.cfg.Formats.Check(dc.Format012) == nil
 	c.AnyRanges, c.Format013, c.ElsewhereBytes = c.Origins, t.cfg.Formats.Check(dc.Format013) == nil, p.elsewhereBytes
+	c.Format015 = t.cfg.Formats.Check(dc.Format015) == nil
 	body = command.Append(nil, c)
 	checks, remotes, err := t.neededChecks(p.uniqueTables, body)
 	if err != nil || len(checks) == 0 {

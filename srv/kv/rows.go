@@ -53,7 +53,7 @@ func (s *Service) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVGetRep
 		}
 		reply.Unfinished = !r.Wait && r.At == 0 && s.replacements.MayBePartial(g, key, row.MtimeMs, since)
 		if describe(reply, then, r.Table, r.Key, row); r.Value {
-			reply.Value = row.Value
+			reply.Value, reply.Row.Edits = row.Value, row.Edits
 		}
 		if r.At == 0 && !r.Wait {
 			s.grantShort(reply, r, viewer, r.Key, row, asked)
@@ -117,6 +117,9 @@ func (s *Service) Gets(ctx context.Context, r *dcpb.KVGetsRequest) (*dcpb.KVGets
 			}
 			if one.Absent = row == nil; row != nil {
 				describe(one, rd, r.Table, r.Keys[i], row)
+				if r.Values {
+					one.Row.Edits = row.Edits
+				}
 				if !r.Settled {
 					one.Unfinished = s.replacements.MayBePartial(g, rowKey(r.Table, r.Keys[i]), row.MtimeMs, since)
 					s.grantShort(one, r, viewer, r.Keys[i], row, asked)

@@ -97,11 +97,12 @@ func stat(rd storage.Reader, path string, value bool, at uint64) *dcpb.LockStatR
 	case f == nil:
 		return out
 	case !value:
-		f.Value = nil
+		f.Value, f.Edits = nil, nil
 	case at == 0 && !f.Dir:
 		f.Value = lock.Value(rd, path)
 	}
 	if out.File = fileInfo(f); at == 0 {
+		out.File.Edits = f.Edits
 		if q := lock.Queue(rd, path); q != nil && q.Holders > 0 {
 			out.Fence, out.Shared = q.Fence, !q.Exclusive
 		}
@@ -171,6 +172,7 @@ func (s *Service) Put(ctx context.Context, r *dcpb.LockPutRequest) (*dcpb.LockCh
 	return s.change(ctx, "lock.put", r.Header, &command.LockPut{
 		Path: r.Path, Value: r.Value, Append: r.Append, MustExist: r.MustExist, IfVersion: r.IfVersion, IfCreated: r.IfCreated,
 		Guard: lockGuard(r.Guard), Mode: r.Mode, Uid: p.UID, Gid: p.GID,
+		PatchOffset: r.PatchOffset, PatchLength: r.PatchLength,
 	}, replacement)
 }
 

@@ -17,7 +17,8 @@ import (
 // writerPoll is how often a cursor looks whether the replacement that holds it up has gone on or ended.
 const writerPoll = 5 * time.Millisecond
 
-// markSteps puts the ids of replacements into a command. They are given by the index of the change.
+// markSteps puts the ids of replacements into a command. They are given by the index of the change. It also gives
+// the puts their format.
 func (s *Service) markSteps(c *command.LockCommand, replacements []uint64) {
 	id := func(i int) uint64 {
 		if i >= len(replacements) || s.cfg.Formats.Check(dc.Format014) != nil {
@@ -25,17 +26,18 @@ func (s *Service) markSteps(c *command.LockCommand, replacements []uint64) {
 		}
 		return replacements[i]
 	}
+	format015 := s.cfg.Formats.Check(dc.Format015) == nil
 	switch op := c.Op.(type) {
 	case *command.LockCommand_Create:
 		op.Create.Replacement = id(0)
 	case *command.LockCommand_Put:
-		op.Put.Replacement = id(0)
+		op.Put.Replacement, op.Put.Format015 = id(0), format015
 	case *command.LockCommand_Remove:
 		op.Remove.Replacement = id(0)
 	case *command.LockCommand_Batch:
 		for i, change := range op.Batch.Changes {
 			if change.Put != nil {
-				change.Put.Replacement = id(i)
+				change.Put.Replacement, change.Put.Format015 = id(i), format015
 			}
 		}
 	}

@@ -258,6 +258,7 @@ type KVCommand struct {
 	ElsewhereBytes uint64         `protobuf:"varint,70,opt,name=elsewhere_bytes,json=elsewhereBytes,proto3" json:"elsewhere_bytes,omitempty"` // what other groups have of the table, if it has a quota
 	Verdicts       []*KVVerdict   `protobuf:"bytes,111,rep,name=verdicts,proto3" json:"verdicts,omitempty"`                                   // for the unique indexes of tables in several groups
 	Unchecked      []byte         `protobuf:"bytes,112,opt,name=unchecked,proto3" json:"unchecked,omitempty"`                                 // why some verdicts are missing
+	Format015      bool           `protobuf:"varint,150,opt,name=format015,proto3" json:"format015,omitempty"`                                // puts keep KVRow.edits
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -652,6 +653,13 @@ func (x *KVCommand) GetUnchecked() []byte {
 		return x.Unchecked
 	}
 	return nil
+}
+
+func (x *KVCommand) GetFormat015() bool {
+	if x != nil {
+		return x.Format015
+	}
+	return false
 }
 
 type isKVCommand_Op interface {
@@ -4383,8 +4391,9 @@ type KVRow struct {
 	Made    bool `protobuf:"varint,11,opt,name=made,proto3" json:"made,omitempty"`       // by mkdir, chmod or chown: its owner and mode are meant
 	Emptied bool `protobuf:"varint,12,opt,name=emptied,proto3" json:"emptied,omitempty"` // nobody made it, and its last row was removed: owner and mode are those of the directory above
 	// Format 0.13.
-	Temporary     bool `protobuf:"varint,13,opt,name=temporary,proto3" json:"temporary,omitempty"` // a copy that an editor has made: unique indexes leave it out until it is renamed or written
-	Reserving     bool `protobuf:"varint,14,opt,name=reserving,proto3" json:"reserving,omitempty"` // only in the result of a put: see KVPut.reserve
+	Temporary     bool   `protobuf:"varint,13,opt,name=temporary,proto3" json:"temporary,omitempty"` // a copy that an editor has made: unique indexes leave it out until it is renamed or written
+	Reserving     bool   `protobuf:"varint,14,opt,name=reserving,proto3" json:"reserving,omitempty"` // only in the result of a put: see KVPut.reserve
+	Edits         []byte `protobuf:"bytes,16,opt,name=edits,proto3" json:"edits,omitempty"`          // an edits.Log; format 0.15
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4515,6 +4524,13 @@ func (x *KVRow) GetReserving() bool {
 		return x.Reserving
 	}
 	return false
+}
+
+func (x *KVRow) GetEdits() []byte {
+	if x != nil {
+		return x.Edits
+	}
+	return nil
 }
 
 // KVTable is what a group keeps of a table beside its rows.
@@ -5096,7 +5112,7 @@ var File_kv_table_proto protoreflect.FileDescriptor
 
 const file_kv_table_proto_rawDesc = "" +
 	"\n" +
-	"\x0ekv_table.proto\x12\rdc.command.v1\x1a\fcommon.proto\x1a\x0ekv_index.proto\x1a\rkv_text.proto\"\xc7\x0f\n" +
+	"\x0ekv_table.proto\x12\rdc.command.v1\x1a\fcommon.proto\x1a\x0ekv_index.proto\x1a\rkv_text.proto\"\xe6\x0f\n" +
 	"\tKVCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12(\n" +
 	"\x03put\x18\x02 \x01(\v2\x14.dc.command.v1.KVPutH\x00R\x03put\x121\n" +
@@ -5143,7 +5159,8 @@ const file_kv_table_proto_rawDesc = "" +
 	"\aorigins\x18\x19 \x01(\bR\aorigins\x12'\n" +
 	"\x0felsewhere_bytes\x18F \x01(\x04R\x0eelsewhereBytes\x124\n" +
 	"\bverdicts\x18o \x03(\v2\x18.dc.command.v1.KVVerdictR\bverdicts\x12\x1c\n" +
-	"\tunchecked\x18p \x01(\fR\tuncheckedB\x04\n" +
+	"\tunchecked\x18p \x01(\fR\tunchecked\x12\x1d\n" +
+	"\tformat015\x18\x96\x01 \x01(\bR\tformat015B\x04\n" +
 	"\x02op\"A\n" +
 	"\aKVOwner\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
@@ -5458,7 +5475,7 @@ const file_kv_table_proto_rawDesc = "" +
 	"\rrefused_table\x18R \x01(\x04R\frefusedTable\x12+\n" +
 	"\x04txns\x18( \x03(\v2\x17.dc.command.v1.KVResultR\x04txns\x12+\n" +
 	"\x05reads\x18) \x03(\v2\x15.dc.command.v1.KVReadR\x05reads\x120\n" +
-	"\arefusal\x18* \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\"\xdb\x02\n" +
+	"\arefusal\x18* \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\"\xf1\x02\n" +
 	"\x05KVRow\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x18\n" +
@@ -5475,7 +5492,8 @@ const file_kv_table_proto_rawDesc = "" +
 	"\x04made\x18\v \x01(\bR\x04made\x12\x18\n" +
 	"\aemptied\x18\f \x01(\bR\aemptied\x12\x1c\n" +
 	"\ttemporary\x18\r \x01(\bR\ttemporary\x12\x1c\n" +
-	"\treserving\x18\x0e \x01(\bR\treservingJ\x04\b\x0f\x10\x10\"\xc3\t\n" +
+	"\treserving\x18\x0e \x01(\bR\treserving\x12\x14\n" +
+	"\x05edits\x18\x10 \x01(\fR\x05editsJ\x04\b\x0f\x10\x10\"\xc3\t\n" +
 	"\aKVTable\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x18\n" +

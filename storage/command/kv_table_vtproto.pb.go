@@ -58,6 +58,18 @@ func (m *KVCommand) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		}
 		i -= size
 	}
+	if m.Format015 {
+		i--
+		if m.Format015 {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x9
+		i--
+		dAtA[i] = 0xb0
+	}
 	if m.Format013 {
 		i--
 		if m.Format013 {
@@ -4373,6 +4385,15 @@ func (m *KVRow) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if len(m.Edits) > 0 {
+		i -= len(m.Edits)
+		copy(dAtA[i:], m.Edits)
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.Edits)))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0x82
+	}
 	if m.Reserving {
 		i--
 		if m.Reserving {
@@ -5051,6 +5072,9 @@ func (m *KVCommand) SizeVT() (n int) {
 		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
 	if m.Format013 {
+		n += 3
+	}
+	if m.Format015 {
 		n += 3
 	}
 	n += len(m.unknownFields)
@@ -6890,6 +6914,10 @@ func (m *KVRow) SizeVT() (n int) {
 	if m.Reserving {
 		n += 2
 	}
+	l = len(m.Edits)
+	if l > 0 {
+		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -8707,6 +8735,26 @@ func (m *KVCommand) UnmarshalVT(dAtA []byte) error {
 				}
 			}
 			m.Format013 = bool(v != 0)
+		case 150:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Format015", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.Format015 = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -17238,6 +17286,40 @@ func (m *KVRow) UnmarshalVT(dAtA []byte) error {
 				}
 			}
 			m.Reserving = bool(v != 0)
+		case 16:
+			if wireType != 2 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Edits", wireType)
+			}
+			var byteLen int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				byteLen |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			if byteLen < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			postIndex := iNdEx + byteLen
+			if postIndex < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			if postIndex > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.Edits = append(m.Edits[:0], dAtA[iNdEx:postIndex]...)
+			if m.Edits == nil {
+				m.Edits = []byte{}
+			}
+			iNdEx = postIndex
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

@@ -973,6 +973,9 @@ type LockPut struct {
 	Gid           uint32                 `protobuf:"varint,10,opt,name=gid,proto3" json:"gid,omitempty"`
 	CheckedFor    *LockCaller            `protobuf:"bytes,130,opt,name=checked_for,json=checkedFor,proto3" json:"checked_for,omitempty"` // format 0.13
 	Replacement   uint64                 `protobuf:"varint,140,opt,name=replacement,proto3" json:"replacement,omitempty"`                // format 0.14; see LockEvent
+	Format015     bool                   `protobuf:"varint,150,opt,name=format015,proto3" json:"format015,omitempty"`                    // it keeps LockFile.edits; without this the next two are ignored
+	PatchOffset   uint32                 `protobuf:"varint,151,opt,name=patch_offset,json=patchOffset,proto3" json:"patch_offset,omitempty"`
+	PatchLength   uint32                 `protobuf:"varint,152,opt,name=patch_length,json=patchLength,proto3" json:"patch_length,omitempty"` // not 0: value is that of if_version with so many bytes written at patch_offset
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1087,6 +1090,27 @@ func (x *LockPut) GetCheckedFor() *LockCaller {
 func (x *LockPut) GetReplacement() uint64 {
 	if x != nil {
 		return x.Replacement
+	}
+	return 0
+}
+
+func (x *LockPut) GetFormat015() bool {
+	if x != nil {
+		return x.Format015
+	}
+	return false
+}
+
+func (x *LockPut) GetPatchOffset() uint32 {
+	if x != nil {
+		return x.PatchOffset
+	}
+	return 0
+}
+
+func (x *LockPut) GetPatchLength() uint32 {
+	if x != nil {
+		return x.PatchLength
 	}
 	return 0
 }
@@ -2484,6 +2508,7 @@ type LockFile struct {
 	KeyFloor      uint64 `protobuf:"varint,41,opt,name=key_floor,json=keyFloor,proto3" json:"key_floor,omitempty"` // of such a directory: the revision of its last compaction
 	Writes        uint64 `protobuf:"varint,42,opt,name=writes,proto3" json:"writes,omitempty"`                     // of a key, since it was created; 0: the file is not a key
 	Lease         int64  `protobuf:"varint,43,opt,name=lease,proto3" json:"lease,omitempty"`                       // of a key
+	Edits         []byte `protobuf:"bytes,150,opt,name=edits,proto3" json:"edits,omitempty"`                       // an edits.Log; format 0.15
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2656,6 +2681,13 @@ func (x *LockFile) GetLease() int64 {
 		return x.Lease
 	}
 	return 0
+}
+
+func (x *LockFile) GetEdits() []byte {
+	if x != nil {
+		return x.Edits
+	}
+	return nil
 }
 
 // LockState is the group's one record of totals.
@@ -3557,7 +3589,7 @@ const file_lock_proto_rawDesc = "" +
 	"\tLockGuard\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x18\n" +
 	"\asession\x18\x02 \x01(\x04R\asession\x12\x14\n" +
-	"\x05owner\x18\x03 \x01(\x04R\x05owner\"\xf0\x02\n" +
+	"\x05owner\x18\x03 \x01(\x04R\x05owner\"\xd7\x03\n" +
 	"\aLockPut\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x16\n" +
@@ -3575,7 +3607,10 @@ const file_lock_proto_rawDesc = "" +
 	" \x01(\rR\x03gid\x12;\n" +
 	"\vchecked_for\x18\x82\x01 \x01(\v2\x19.dc.command.v1.LockCallerR\n" +
 	"checkedFor\x12!\n" +
-	"\vreplacement\x18\x8c\x01 \x01(\x04R\vreplacement\"\xe1\x01\n" +
+	"\vreplacement\x18\x8c\x01 \x01(\x04R\vreplacement\x12\x1d\n" +
+	"\tformat015\x18\x96\x01 \x01(\bR\tformat015\x12\"\n" +
+	"\fpatch_offset\x18\x97\x01 \x01(\rR\vpatchOffset\x12\"\n" +
+	"\fpatch_length\x18\x98\x01 \x01(\rR\vpatchLength\"\xe1\x01\n" +
 	"\n" +
 	"LockRemove\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
@@ -3722,7 +3757,7 @@ const file_lock_proto_rawDesc = "" +
 	"\x04txns\x18( \x03(\v2\x19.dc.command.v1.LockResultR\x04txns\x120\n" +
 	"\arefusal\x18) \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\x12-\n" +
 	"\x04keys\x18* \x03(\v2\x19.dc.command.v1.KeyOutcomeR\x04keys\x12-\n" +
-	"\x05lease\x182 \x01(\v2\x17.dc.command.v1.KeyLeaseR\x05lease\"\xdd\x03\n" +
+	"\x05lease\x182 \x01(\v2\x17.dc.command.v1.KeyLeaseR\x05lease\"\xf4\x03\n" +
 	"\bLockFile\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\bR\x03dir\x12\x18\n" +
@@ -3744,7 +3779,8 @@ const file_lock_proto_rawDesc = "" +
 	"\tkey_space\x18( \x01(\bR\bkeySpace\x12\x1b\n" +
 	"\tkey_floor\x18) \x01(\x04R\bkeyFloor\x12\x16\n" +
 	"\x06writes\x18* \x01(\x04R\x06writes\x12\x14\n" +
-	"\x05lease\x18+ \x01(\x03R\x05lease\"\xd5\x05\n" +
+	"\x05lease\x18+ \x01(\x03R\x05lease\x12\x15\n" +
+	"\x05edits\x18\x96\x01 \x01(\fR\x05edits\"\xd5\x05\n" +
 	"\tLockState\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x1c\n" +
 	"\tcompacted\x18\x02 \x01(\x04R\tcompacted\x12\x14\n" +

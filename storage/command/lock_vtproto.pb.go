@@ -988,6 +988,32 @@ func (m *LockPut) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.PatchLength != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.PatchLength))
+		i--
+		dAtA[i] = 0x9
+		i--
+		dAtA[i] = 0xc0
+	}
+	if m.PatchOffset != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.PatchOffset))
+		i--
+		dAtA[i] = 0x9
+		i--
+		dAtA[i] = 0xb8
+	}
+	if m.Format015 {
+		i--
+		if m.Format015 {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x9
+		i--
+		dAtA[i] = 0xb0
+	}
 	if m.Replacement != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Replacement))
 		i--
@@ -2384,6 +2410,15 @@ func (m *LockFile) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if len(m.Edits) > 0 {
+		i -= len(m.Edits)
+		copy(dAtA[i:], m.Edits)
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.Edits)))
+		i--
+		dAtA[i] = 0x9
+		i--
+		dAtA[i] = 0xb2
+	}
 	if m.Lease != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Lease))
 		i--
@@ -3720,6 +3755,15 @@ func (m *LockPut) SizeVT() (n int) {
 	if m.Replacement != 0 {
 		n += 2 + protohelpers.SizeOfVarint(uint64(m.Replacement))
 	}
+	if m.Format015 {
+		n += 3
+	}
+	if m.PatchOffset != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.PatchOffset))
+	}
+	if m.PatchLength != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.PatchLength))
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -4284,6 +4328,10 @@ func (m *LockFile) SizeVT() (n int) {
 	}
 	if m.Lease != 0 {
 		n += 2 + protohelpers.SizeOfVarint(uint64(m.Lease))
+	}
+	l = len(m.Edits)
+	if l > 0 {
+		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -6736,6 +6784,64 @@ func (m *LockPut) UnmarshalVT(dAtA []byte) error {
 				b := dAtA[iNdEx]
 				iNdEx++
 				m.Replacement |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 150:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Format015", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.Format015 = bool(v != 0)
+		case 151:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field PatchOffset", wireType)
+			}
+			m.PatchOffset = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.PatchOffset |= uint32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 152:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field PatchLength", wireType)
+			}
+			m.PatchLength = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.PatchLength |= uint32(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}
@@ -10342,6 +10448,40 @@ func (m *LockFile) UnmarshalVT(dAtA []byte) error {
 					break
 				}
 			}
+		case 150:
+			if wireType != 2 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Edits", wireType)
+			}
+			var byteLen int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				byteLen |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			if byteLen < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			postIndex := iNdEx + byteLen
+			if postIndex < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			if postIndex > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.Edits = append(m.Edits[:0], dAtA[iNdEx:postIndex]...)
+			if m.Edits == nil {
+				m.Edits = []byte{}
+			}
+			iNdEx = postIndex
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

@@ -1,6 +1,8 @@
 package kv
 
 import (
+	"bytes"
+
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"missingos/storage"
@@ -37,7 +39,7 @@ func encode(m command.Message) []byte { return command.Append(nil, m) }
 
 // decodeRow reads what encode makes of a row. Its value is a part of b, where the generated decoder would copy it.
 func decodeRow(b []byte) *command.KVRow {
-	var value []byte
+	var value, edits []byte
 	var numbers [15]uint64 // by field
 	for len(b) > 0 {
 		field, n := protowire.Number(b[0]>>3), 0
@@ -45,6 +47,9 @@ func decodeRow(b []byte) *command.KVRow {
 			value, n = protowire.ConsumeBytes(b[1:])
 		} else if field == movedToField {
 			_, n = protowire.ConsumeBytes(b[1:])
+		} else if field == editsField {
+			b = b[1:]
+			edits, n = protowire.ConsumeBytes(b[1:])
 		} else if int(field) < len(numbers) {
 			numbers[field], n = protowire.ConsumeVarint(b[1:])
 		}
@@ -57,6 +62,7 @@ func decodeRow(b []byte) *command.KVRow {
 		Value: value[:len(value):len(value)], Revision: numbers[2], Created: numbers[3], MtimeMs: int64(numbers[4]), Mode: uint32(numbers[5]), Uid: uint32(numbers[6]), Gid: uint32(numbers[7]),
 		Dir: numbers[8] != 0, Size: numbers[9], ExpiresMs: int64(numbers[10]),
 		Made: numbers[11] != 0, Emptied: numbers[12] != 0, Temporary: numbers[13] != 0, Reserving: numbers[14] != 0,
+		Edits: bytes.Clone(edits),
 	}
 }
 

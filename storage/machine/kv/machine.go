@@ -52,6 +52,7 @@ type applier struct {
 	seesTrash      bool   // the command also applies to a table in the trash
 	anyRanges      bool   // see command.KVCommand
 	format013      bool   // see command.KVCommand
+	format015      bool   // see command.KVCommand
 	revision       uint64 // if not 0, that of all changes; whoever sets it stores the group's revision afterwards
 
 	unique *uniqueChecks // nil: unique indexes are not checked
@@ -62,7 +63,7 @@ func newApplier(tx storage.Tx, c *command.KVCommand) applier {
 	return applier{
 		tx: &unpackingTx{tx, unpacked{stored: tx}}, version: c.Version, origins: c.Origins,
 		elsewhereBytes: c.ElsewhereBytes, seesTrash: seesTrash(c), anyRanges: c.AnyRanges,
-		format013: c.Format013, unique: &uniqueChecks{command: c},
+		format013: c.Format013, format015: c.Format015, unique: &uniqueChecks{command: c},
 	}
 }
 
@@ -227,7 +228,7 @@ func (s *stage) put(c *command.KVPut, guard *Guard) (*command.KVRow, error) {
 	}
 	reserving := s.keepValues(c, value, old)
 	row := s.write(c.Key, value, old, c.How == command.KVHow_KV_HOW_REPLACE, c.Owner)
-	row.Temporary = c.Temporary
+	row.Temporary, row.Edits = c.Temporary, s.editsAfter(c, old, dc.Revision(row.Revision))
 	result := without(row)
 	result.Reserving = reserving
 	return result, nil

@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/edits"
 	"missingos/storage"
 	"missingos/storage/command"
 )
@@ -117,7 +118,7 @@ func clone(f *command.LockFile) *command.LockFile {
 	return &command.LockFile{
 		Dir: f.Dir, Created: f.Created, Version: f.Version, Value: f.Value, Mode: f.Mode, Uid: f.Uid, Gid: f.Gid, MtimeMs: f.MtimeMs,
 		Ephemeral: f.Ephemeral, Holds: f.Holds, Absent: f.Absent, Size: f.Size, Entries: f.Entries, Chain: f.Chain,
-		Denied: f.Denied, KeySpace: f.KeySpace, KeyFloor: f.KeyFloor, Writes: f.Writes, Lease: f.Lease,
+		Denied: f.Denied, KeySpace: f.KeySpace, KeyFloor: f.KeyFloor, Writes: f.Writes, Lease: f.Lease, Edits: f.Edits,
 	}
 }
 
@@ -162,11 +163,28 @@ func (s *stage) replace(c *command.LockPut, who *command.LockCaller) (*command.L
 		}
 	}
 	s.noteRead(c.Path, f)
+	log, old := edits.Log(f.GetEdits()), edits.Version{Revision: dc.Revision(f.GetVersion()), Size: f.GetSize()}
 	f, err := s.write(op, c.Path, f, c.Value, c.Append, ownership{c.Mode, c.Uid, c.Gid})
 	if err == nil {
 		s.markStep(f, c.Replacement)
+		s.recordEdit(c, f, log, old)
 	}
 	return f, err
+}
+
+// recordEdit adds an append or a patch, which has made f of old, to the log that the file had.
+func (s *stage) recordEdit(c *command.LockPut, f *command.LockFile, log edits.Log, old edits.Version) {
+	switch revision := dc.Revision(f.Version); {
+	case !c.Format015 || old.Revision == 0 || f.Writes > 0:
+		return
+	case c.Append:
+		f.Edits = []byte(log.Append(old, len(c.Value), revision))
+	case c.PatchLength > 0:
+		f.Edits = []byte(log.Patch(old, uint64(c.PatchOffset), int(c.PatchLength), revision))
+	default:
+		return
+	}
+	s.store(c.Path, f)
 }
 
 // An ownership is what a new file gets of whoever makes it.
@@ -209,7 +227,7 @@ func (s *stage) write(op, path string, f *command.LockFile, value []byte, extend
 		return s.writeKey(op, path, f, value, 0)
 	}
 	s.state.Bytes += uint64(len(value)) - f.Size
-	f.Size, f.Value = uint64(len(value)), value
+	f.Size, f.Value, f.Edits = uint64(len(value)), value, nil
 	s.set(pathKey(rowValue, path), value)
 	s.change(command.LockEvent_KIND_PUT, path, f)
 	return f, nil
