@@ -37,6 +37,10 @@ const (
 	sizeZero   = `unsized|listing|stream|document|` + cloneKinds
 	notValues  = `ctl|setting|document|txn|load|log|log-hold`
 	goodInput  = `good|good-bare`
+
+	wholeCommand = "released rule: a write that can be a whole command runs without a newline"
+	onlyAtClose  = "kernel: only close tells that a last line has no newline, and the tool ignores its error"
+
 	// These do not look at the result of close(2).
 	ignoreClose = `(bash|dash|ash)-(printf|append|pieces)|busybox-(cat|tee)|uutils-(cat|cp|tee|dd-pieces)|rust-.*`
 )
@@ -53,10 +57,12 @@ var exceptions = []expectation{
 		"busy", every, `busybox-tar|sys-mmap-.*`, every),
 	allow(wrong, "kernel: inotify reports only the writes of this mount, and the tool does not poll",
 		"follow", `output`, `uutils-tail-[fF]`, every),
-	allow(wrong, "released rule: until a descriptor has written a newline, each write to a log is a message",
-		"write", `log`, `[a-z]+-pieces|sys-pieces-words`, goodInput),
-	allow(silent, "kernel: only close tells that a last line has no newline, and the tool ignores its error",
-		"write", `document|policy|load|log-hold`, ignoreClose, `bad-bare`),
+	allow(wrong, "released rule: a first write to a log is a message, even without a newline",
+		"write", `log`, `(python|rust)-pieces`, goodInput),
+	allow(wrong, wholeCommand, "write", `ctl`, `.*-dd-pieces|sys-pieces-end`, every),
+	allow(wrong, wholeCommand, "write", `setting`, `(python|rust)-pieces|sys-pieces-(end|thirds)`, every),
+	allow(silent, onlyAtClose, "write", `ctl|setting`, `(bash|dash|ash|rust)-pieces`, `bad-bare`),
+	allow(silent, onlyAtClose, "write", `document|policy|load|log-hold`, ignoreClose, `bad-bare`),
 	allow(silent, "released rule: a transaction runs at the close, and the tool ignores its error",
 		"write", `txn`, ignoreClose, `bad|bad-bare`),
 }
@@ -66,6 +72,7 @@ var visibleErrors = []expectation{
 		"read", sizeZero, `sys-(sendfile|splice|copy_file_range|mmap-.*)`, every),
 	allow(failed, "EINVAL if the value has changed, on which tools fall back to read",
 		"busy", every, `sys-(sendfile|splice|copy_file_range)`, every),
+	allow(failed, "a verb that is cut is an unknown command", "write", `ctl`, `sys-pieces-thirds`, goodInput),
 	allow(failed, "the file changed as it was read", "busy", every, `gnu-tar`, every),
 	allow(failed, "ESPIPE, as for a pipe", "read", `stream`, `sys-pread|c-whole|java-channel|sftp-get`, every),
 	allow(failed, "an answer keeps only 64 KiB behind its reader", "read", `clone-large`, `gnu-tac`, every),
