@@ -20,8 +20,8 @@
 // once with EINTR. At most dc.MaxBlockedReads of those wait in one mount; one more answers EAGAIN.
 // The wait of a task goes on if the interrupt comes without a signal, as that of the freezer does.
 //
-// Lock order: Server.mu, then nothing; a handle's own lock, then nothing. No lock is held while a room's code runs, but for the one that
-// orders the reads of one stream handle, which is given up on interrupt.
+// Lock order: Server.mu, then kernelInode.mu; poller.mu, then a handle's own lock. No other lock is held while a room's
+// code runs, but for the one that orders the reads of one stream handle, which is given up on interrupt.
 //
 // What it does not do: no symbolic links, no hard links, no kernel caching but of directories ([Attr.Until]), no mmap
 // of writes, no renames between rooms (EXDEV).

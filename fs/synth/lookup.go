@@ -264,7 +264,23 @@ func (s *Server) setAttr(ctx context.Context, n Node, in *fuse.SetAttrIn) error 
 	if mode == nil && uid == nil && gid == nil && (now || in.Valid&fuse.FATTR_SIZE != 0) {
 		return nil // touch(1), and the time that comes along with a truncation
 	}
+	if s.isCopyingTo(in.Pid, n.Key()) {
+		return nil
+	}
 	return dc.Errorf(dc.NotOwner, "setattr", PathOf(ctx, n.Key()), "this file's mode, owner and times cannot be set")
+}
+
+// isCopyingTo tells whether a thread has opened the file with a key in order to replace it. The copy functions of Node
+// and Rust set the target's mode before they write, and would leave a document empty if that failed.
+func (s *Server) isCopyingTo(thread uint32, key string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, o := range s.handles {
+		if o.key == key && o.opener == thread && thread != 0 && o.flags&(unix.O_ACCMODE|unix.O_APPEND) == unix.O_WRONLY {
+			return true
+		}
+	}
+	return false
 }
 
 // Access implements fuse.RawFileSystem; the kernel itself checks modes.

@@ -100,7 +100,8 @@ type (
 		Truncate(ctx context.Context, size int64, h Handle) error
 	}
 	// An Attrser accepts chmod, chown and utimes; nil fields are left alone. Without it they answer EPERM
-	// (utimes to now, which touch(1) sends, is accepted and ignored).
+	// (utimes to now, which touch(1) sends, is accepted and ignored, as are all of them from a thread that is replacing
+	// the file).
 	Attrser interface {
 		SetAttr(ctx context.Context, mode, uid, gid *uint32, mtime *time.Time) error
 	}
