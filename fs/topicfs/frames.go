@@ -116,8 +116,8 @@ func (w *frameWriter) Write(ctx context.Context, data []byte, off int64) (int, e
 			return 0, err
 		}
 	}
-	w.due, w.pieces = time.Time{}, nil
 	w.noteCut(data)
+	w.due, w.pieces = time.Time{}, nil
 	n, err := w.write(ctx, data, rule == endsWithWrite)
 	if err == nil {
 		w.closes.Wrote(ctx, off+int64(n))

@@ -50,7 +50,8 @@ func (w *frameWriter) ruleAfter(size, kernelPageBytes int) lineRule {
 // that comes by itself. A newline before a message is none, since some writers separate their messages in that way.
 func (w *frameWriter) noteCut(data []byte) {
 	alone := string(data) == "\n" && (len(w.tail) > 0 || w.endedEarly)
-	w.cutsLines = w.cutsLines || alone || len(w.tail) > 0 && !bytes.HasPrefix(data, []byte("\n"))
+	late := !w.due.IsZero() && time.Now().After(w.due) // it may as well be the next message
+	w.cutsLines = w.cutsLines || alone || len(w.tail) > 0 && !late && !bytes.HasPrefix(data, []byte("\n"))
 }
 
 // awaitPause has the tail committed if nothing is written for dc.TopicLinePause.

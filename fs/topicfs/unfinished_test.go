@@ -211,3 +211,11 @@ func TestAPauseEndsNoLineOfAWriterThatCutsLines(t *testing.T) {
 		until grep -q b clock/log; do sleep 0.05; done
 		echo e >&3; echo c >&4; show cuts; show space`, "a|bc|de|\na|b c|")
 }
+
+func TestAnAckOfAWholeBufferDoesNotSwallowTheNext(t *testing.T) {
+	members(t, 1)[0].expect(t, `mkdir -p t/groups/g; seq 3 >> t/log; exec 3> t/groups/g/ack; width=4096
+		for id in $(sed 3q t/groups/g/take | cut -f 1); do
+			printf "%-${width}s" "$id	x" | dd bs=8192 iflag=fullblock status=none >&3; width=1
+		done
+		exec 3>&-; cat t/groups/g/lag`, "0")
+}

@@ -166,7 +166,8 @@ func (f *Spec) decode(s State, data []byte) (text []byte, err error) {
 
 func (f *Spec) beginsCommand(s State, line []byte) bool {
 	line = strict.TrimBOM(line)
-	return !s.Broken && s.Verdict != Partial && len(line) > 0 && !startsWithSpace(line) &&
+	byChance := !s.Cuts && !f.NeedsNewline && f.isFullBuffer(len(s.Line)) // a whole command can have that size
+	return !s.Broken && (s.Verdict != Partial || byChance) && len(line) > 0 && !startsWithSpace(line) &&
 		f.Grammar.Begins(string(s.Line), string(line))
 }
 
