@@ -100,6 +100,12 @@ os.remove(row); same(os.read(fd, 9), b'')`,
 put(row, b'old'); fd = os.open(row, os.O_RDONLY); same(os.read(fd, 1), b'o')
 put(writers[1], b'new'); fcntl.flock(fd, fcntl.LOCK_SH); same(os.read(fd, 9), b'ew')
 put(writers[1], b'two'); same(os.pread(fd, 2, 1), b'wo')`,
+		"peeked-and-unlocked": `
+put(row, b'old'); fd = os.open(row, os.O_RDONLY); fcntl.flock(fd, fcntl.LOCK_SH)
+same(os.read(fd, 1) + os.pread(fd, 1, 1), b'ol'); fcntl.flock(fd, fcntl.LOCK_UN)
+put(writers[1], b'new'); same(os.read(fd, 9), b'ld')`,
+		"empty-at-the-open": `
+put(row, b''); fd = os.open(row, os.O_RDONLY); put(row, b'new'); same(cat(fd), b'new')`,
 		"generated": `
 put(row, b'value'); control = os.path.dirname(row) + '/.dc/'
 for flags in os.O_RDWR, os.O_RDWR | os.O_TRUNC:

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 )
 
 // Direct I/O covers only read(2). sendfile(2), splice(2) and copy_file_range(2) end at the size of the kernel's inode,
@@ -18,6 +19,9 @@ import (
 
 // firstReadWait is for how long a descriptor that has not been used is expected to begin a copy.
 const firstReadWait = 2 * time.Second
+
+// readerWait is for how long after its open a reader holds up a writer, which then gets another inode.
+const readerWait = 50 * time.Millisecond
 
 // A stamp is what the kernel has been told of a file.
 type stamp struct {
@@ -74,7 +78,7 @@ func (k *kernelInode) open(h *fuse.InHeader, flags uint32, unsized, mayRefuse bo
 	joins := k.copy != nil && k.copy.public && !k.copy.outdated && !u.writing
 	conflicts := k.copy != nil && !joins ||
 		k.unsized > 0 || u.unsized && (k.opens > 0 || k.size.beingEntered()) ||
-		truncates && len(k.unused) > 0 ||
+		truncates && len(k.unused) > 0 && k.told.size > 0 ||
 		!u.writing && (k.writers > 0 || k.truncated || !k.size.certain)
 	if conflicts && mayRefuse {
 		return nil
@@ -95,6 +99,28 @@ func (k *kernelInode) open(h *fuse.InHeader, flags uint32, unsized, mayRefuse bo
 		k.truncated = true
 	}
 	return u
+}
+
+// awaitReaders lets the readers that have just opened the inode finish, so that a writer in a thread can have it too.
+// inotify(7) on the file would miss a write through another.
+func (k *kernelInode) awaitReaders(ctx context.Context, thread uint32, truncates bool) {
+	recent := func(u *inodeUser) bool {
+		return (u.opener != thread || u.closed) && time.Since(u.openedAt) < readerWait
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.writers++ // later readers get another inode
+	defer func() { k.writers-- }()
+	for began := time.Now(); time.Since(began) < readerWait; {
+		copies := k.copy != nil && (len(k.copy.users) == 0 || slices.ContainsFunc(k.copy.users, recent))
+		mayCopy := truncates && k.told.size > 0 && slices.ContainsFunc(k.unused, recent)
+		if !copies && !mayCopy || ctx.Err() != nil {
+			return
+		}
+		k.mu.Unlock()
+		retry.Sleep(ctx, readerWait/200)
+		k.mu.Lock()
+	}
 }
 
 func (k *kernelInode) expireLocked() {

@@ -28,7 +28,7 @@ func (s *Server) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut
 	if err != nil {
 		return s.door.Status(ctx, err)
 	}
-	user := s.admit(in, n)
+	user := s.admit(ctx, in, n)
 	if user == nil {
 		return fuse.Status(unix.ESTALE)
 	}

@@ -118,6 +118,9 @@ func (s *Server) SetLkw(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
 	return s.setLock(cancel, in, 0)
 }
 
+// A rereader is a handle whose next read must see what the last holder of its new lock has written.
+type rereader interface{ ForgetReads() }
+
 // setLock waits for the lock if timeout is 0. An opener that is refused can still give its lock up.
 func (s *Server) setLock(cancel <-chan struct{}, in *fuse.LkIn, timeout time.Duration) fuse.Status {
 	o, st := s.openFile(cancel, &in.InHeader, in.Fh)
@@ -144,7 +147,11 @@ func (s *Server) setLock(cancel <-chan struct{}, in *fuse.LkIn, timeout time.Dur
 	if err := o.beforeLock(ctx); err != nil {
 		return s.door.Status(ctx, err)
 	}
-	return s.lock(ctx, o, in, timeout == 0)
+	st = s.lock(ctx, o, in, timeout == 0)
+	if h, ok := o.h.(rereader); ok && st == fuse.OK && in.Lk.Typ != unix.F_UNLCK {
+		h.ForgetReads()
+	}
+	return st
 }
 
 func (s *Server) lock(ctx context.Context, o *open, in *fuse.LkIn, wait bool) fuse.Status {

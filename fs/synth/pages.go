@@ -62,20 +62,33 @@ func (s *Server) rememberFile(n Node, at place, a *fuse.Attr, h *fuse.InHeader) 
 
 // admit adds the caller of an OPEN to the users of its inode. It returns nil if the open is to be repeated with an
 // inode of its own. The second try is always admitted, since a bind mount or /dev/fd/N leads to the same inode again.
-func (s *Server) admit(in *fuse.OpenIn, n Node) *inodeUser {
+func (s *Server) admit(ctx context.Context, in *fuse.OpenIn, n Node) *inodeUser {
 	k, shared := s.inodeOf(in.NodeId)
 	// The kernel takes the offset of an append from its size, which must then be true.
 	key, unsized := n.Key(), !isValue(n) && in.Flags&(unix.O_WRONLY|unix.O_APPEND) == 0
 	s.mu.Lock()
-	defer s.mu.Unlock()
 	_, repeats := s.repeated[in.Pid]
 	delete(s.repeated, in.Pid)
-	u := k.open(&in.InHeader, in.Flags, unsized, shared && !repeats && in.Pid != 0 && s.kernel != nil)
+	s.mu.Unlock()
+	mayRefuse := shared && !repeats && in.Pid != 0 && s.kernel != nil
+	if mayRefuse && writes(in.Flags) {
+		k.awaitReaders(ctx, in.Pid, in.Flags&unix.O_TRUNC != 0)
+	}
+	u := k.open(&in.InHeader, in.Flags, unsized, mayRefuse)
 	if u == nil {
-		maps.DeleteFunc(s.repeated, func(_ uint32, r repeatedOpen) bool { return time.Since(r.at) > 6*dc.OpTimeout })
-		s.repeated[in.Pid] = repeatedOpen{key, time.Now()}
+		s.expectRepeat(in.Pid, key)
 	}
 	return u
+}
+
+// expectRepeat notes that a thread gets ESTALE, which the kernel hides only once. key is the file that needs an inode
+// of its own then, if any.
+func (s *Server) expectRepeat(thread uint32, key string) {
+	const keep = 6 * dc.OpTimeout // a thread that is killed does not come back
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	maps.DeleteFunc(s.repeated, func(_ uint32, r repeatedOpen) bool { return time.Since(r.at) > keep })
+	s.repeated[thread] = repeatedOpen{key, time.Now()}
 }
 
 // addUser is [Server.admit] for an open that cannot be repeated.

@@ -91,6 +91,7 @@ func (s *Server) target(h *fuse.InHeader, id uint64) (target, fuse.Status) {
 	defer done()
 	t, err := s.findAgain(ctx, id)
 	if dc.KindOf(err) == dc.Stale { // the kernel looks the path up again, if it has one
+		s.expectRepeat(h.Pid, "")
 		return t, fuse.Status(Errno(dc.Stale))
 	}
 	return t, s.door.Status(ctx, err)

@@ -57,6 +57,12 @@ type poller struct {
 	ignoresFcntl bool
 }
 
+// An idlePoll has waited for pollWait, and found no data.
+type idlePoll struct {
+	thread uint32
+	at     time.Time
+}
+
 // A pollWaiter is a goroutine in AwaitData.
 type pollWaiter struct {
 	cancel context.CancelFunc
@@ -96,16 +102,21 @@ func (s *Server) Poll(in *PollIn) uint32 {
 	return ready
 }
 
-// hasData gives a caller that does not sleep a moment for the cluster's answer, as a non-blocking read does.
+// hasData gives a caller that does not sleep a moment for the cluster's answer, as a non-blocking read does. Its
+// call may have many idle descriptors, so it does not wait again right after it has waited in vain.
 func (s *Server) hasData(o *open, h Pollable, in *PollIn) bool {
 	replays := o.replay != nil && o.replay.unread(in.Pid, o.key)
 	ready, started := s.checkData(o, h, in, replays)
 	if started == nil || in.Flags&pollSleeps != 0 {
 		return ready
 	}
+	if last := s.idlePoll.Load(); last != nil && last.thread == in.Pid && time.Since(last.at) < pollWait {
+		return false
+	}
 	select {
 	case <-started.done:
 	case <-time.After(pollWait):
+		s.idlePoll.Store(&idlePoll{in.Pid, time.Now()})
 	}
 	o.poll.mu.Lock()
 	defer o.poll.mu.Unlock()

@@ -68,6 +68,9 @@ func (s *Server) Resume(r Resumption) {
 	if s.wakePollers(saved.Handles); saved.Polls {
 		s.ExpectPolls()
 	}
+	for thread, key := range saved.Repeated {
+		s.expectRepeat(thread, string(key))
+	}
 	for _, n := range saved.Nodes {
 		s.inherit(n)
 	}
@@ -246,7 +249,7 @@ func (s *Server) resumeHandle(ctx context.Context, saved savedHandle) error {
 	o.number, o.lockedAt, o.owners = saved.Number, saved.LockedAt, map[uint64]struct{}{}
 	o.user = s.addUser(saved.Node, caller, saved.Flags&^unix.O_TRUNC, saved.Unsized)
 	o.user.read(caller)
-	o.poll.kh, o.poll.ignoresFcntl = saved.Polled, !saved.HeedsFcntl
+	o.poll.kh, o.poll.ignoresFcntl, o.poll.draining = saved.Polled, !saved.HeedsFcntl, saved.Draining
 	o.fence.Store(saved.Fence)
 	o.locked.Store(saved.Locked)
 	o.locker.Store(saved.Locker)

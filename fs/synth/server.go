@@ -42,7 +42,8 @@ type Server struct {
 	started            time.Time // the times of files that have none
 	locks              locktable.Table[string]
 	kernel             notifier
-	polls              atomic.Bool // the kernel sends POLL
+	polls              atomic.Bool              // the kernel sends POLL
+	idlePoll           atomic.Pointer[idlePoll] // the last one
 	inheritance
 
 	mu         sync.Mutex

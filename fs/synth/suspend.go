@@ -48,11 +48,12 @@ type (
 
 // Saved is what a [Server] leaves to the next daemon.
 type Saved struct {
-	Nodes   []savedNode
-	Handles []savedHandle
-	Dirs    []savedDir
-	Locks   []savedLocks `json:",omitempty"`
-	Polls   bool         `json:",omitempty"` // the kernel sends POLL
+	Nodes    []savedNode
+	Handles  []savedHandle
+	Dirs     []savedDir
+	Locks    []savedLocks      `json:",omitempty"`
+	Polls    bool              `json:",omitempty"` // the kernel sends POLL
+	Repeated map[uint32][]byte `json:",omitempty"` // the keys of Server.repeated
 }
 
 // A savedNode has bytes for strings, since names need not be UTF-8.
@@ -80,6 +81,7 @@ type savedHandle struct {
 
 	Polled      uint64    `json:",omitempty"` // see poller.kh
 	HeedsFcntl  bool      `json:",omitempty"` // see poller.ignoresFcntl
+	Draining    bool      `json:",omitempty"` // see poller.draining
 	Unsized     bool      `json:",omitempty"` // the kernel's size has been raised
 	Settling    bool      `json:",omitempty"` // see [Settler]
 	Fence       *dc.Fence `json:",omitempty"`
@@ -129,7 +131,10 @@ func (s *Server) Suspend(ctx context.Context) (saved Saved) {
 		saved.Nodes = append(saved.Nodes, e.save(id))
 	}
 	settling := s.settling
-	saved.Polls = s.polls.Load()
+	saved.Polls, saved.Repeated = s.polls.Load(), map[uint32][]byte{}
+	for thread, r := range s.repeated {
+		saved.Repeated[thread] = []byte(r.key)
+	}
 	s.mu.Unlock()
 	saved.Handles = append(saved.Handles, s.suspendHandles(ctx, handles, settling)...)
 	locked := map[string]bool{}
@@ -210,7 +215,7 @@ func (o *open) save() savedHandle {
 	saved := o.describe()
 	saved.Fence, saved.Locked, saved.LockedAt = o.fence.Load(), o.locked.Load(), o.lockedAt
 	saved.Locker, saved.Owners = o.locker.Load(), slices.Collect(maps.Keys(o.owners))
-	saved.Polled, saved.HeedsFcntl = o.poll.kh, !o.poll.ignoresFcntl
+	saved.Polled, saved.HeedsFcntl, saved.Draining = o.poll.kh, !o.poll.ignoresFcntl, o.poll.draining
 	saved.Harmless = !o.writes && !saved.Locked
 	if o.replay != nil {
 		saved.ReplayStart, saved.Replay = o.replay.start, o.replay.kept

@@ -75,7 +75,7 @@ func TestOnlyAPollThatWaitsForTheNextMessageAcknowledges(t *testing.T) {
 	s.Want(inPython("looks", `
 publish('one\ntwo\n'); fd = os.open('groups/g/next', os.O_RDONLY)
 assert os.read(fd, 99) == b'one\n'
-until(lambda: ready(fd, 0)); assert lag() == 2
+assert ready(fd) and ready(fd, 0) and lag() == 2
 assert os.read(fd, 99) == b'two\n' and not ready(fd, 0) and lag() == 1
 assert idle(fd); until(lambda: lag() == 0)`), "")
 	s.Want(inPython("unread", `
@@ -106,6 +106,14 @@ except OSError as e: print(e.strerror)`
 	start("planned")
 	s.Restart()
 	s.Want(`echo one >> planned/log; wait; cat $TMP/out`, "one")
+	s.Want("export FLAG=$TMP/works; "+inPython("works", `
+publish('one\n'); fd, loop = os.open('groups/g/next', os.O_NONBLOCK), select.epoll()
+loop.register(fd, select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET)
+assert loop.poll(30) and os.read(fd, 99) == b'one\n'; open(os.environ['FLAG'], 'w')
+while os.path.exists(os.environ['FLAG']): loop.poll(0.02)
+loop.poll(0.1); loop.poll(0.1); print(lag())`)+` >$TMP/out 2>&1 & await '[ -e $FLAG ]'`, "")
+	s.Restart()
+	s.Want(`rm $FLAG; wait; cat $TMP/out`, "1")
 	start("crash")
 	s.Crash()
 	s.Want(`wait; cat $TMP/out`, "Stale file handle")
@@ -115,8 +123,9 @@ except OSError as e: print(e.strerror)`
 func TestOpensThatArePolledGoOnOverARestart(t *testing.T) {
 	s := pollShell(t)
 	s.Want("export FLAG=$TMP/flag; "+inPython("opens", `
-sent = 0
+sent, held = 0, os.open('.dc/ctl', os.O_RDWR)
 while not os.path.exists(os.environ['FLAG']):
+    for _ in range(9): os.close(os.open('.dc/ctl', os.O_RDONLY))  # each is repeated for another inode
     fd = os.open('log', os.O_WRONLY | os.O_APPEND)
     assert select.select([], [fd], [])[1]
     sent += os.write(fd, b'x\n'); os.close(fd)

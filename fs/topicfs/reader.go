@@ -155,7 +155,7 @@ func (r *reader) await(ctx context.Context, dst []byte) (int, error) {
 	}
 	defer r.calling.give()
 	for len(dst) > 0 && r.ctx.Err() == nil {
-		if r.pending == nil {
+		if r.pending == nil && !r.ackBeforeTaken() {
 			if n := r.copyOut(dst); n > 0 {
 				return n, nil
 			}
@@ -225,17 +225,22 @@ func (r *reader) refill() {
 	r.unsettled = false
 	old := r.takeUnreadLocked()
 	r.mu.Unlock()
-	pending := make(chan error, 1)
-	r.pending = pending
-	go func() {
+	r.begin(func() error {
 		r.tell(client.TopicUnread, old)
 		messages, err := r.consumer.Next(r.ctx, int(*r.settings.Prefetch))
 		if err == nil {
 			r.hold(messages)
 			err = r.checkProgress()
 		}
-		pending <- err
-	}()
+		return err
+	})
+}
+
+// begin makes call the one that is pending.
+func (r *reader) begin(call func() error) {
+	pending := make(chan error, 1)
+	r.pending = pending
+	go func() { pending <- call() }()
 }
 
 func (r *reader) appendDelivery(dst []byte, d *client.TopicDelivery) []byte {

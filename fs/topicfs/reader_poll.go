@@ -5,29 +5,33 @@ import (
 	"time"
 
 	"missingos/fs/synth"
-	"missingos/srv/dc"
+	"missingos/srv/client"
 )
 
 var _ synth.Pollable = (*reader)(nil)
 
-// AwaitData takes messages as a read would, since another consumer could otherwise get them before the read. Waiting
-// for the next message of `next` thus acknowledges the last, which would else come again on an idle queue.
+// AwaitData takes messages as a read would, since another consumer could otherwise get them before the read. If there
+// is none, waiting for one acknowledges the last message of `next`, which would else come again on an idle queue.
 func (r *reader) AwaitData(ctx context.Context, onlyLooks bool) bool {
 	if r.calling.take(ctx) != nil {
 		return false
 	}
 	defer r.calling.give()
-	for r.ctx.Err() == nil {
+	for looked := false; r.ctx.Err() == nil; {
 		if r.pending == nil {
 			switch has, unsettled := r.holds(); {
 			case has || ctx.Err() != nil:
 				return has
-			case unsettled && onlyLooks:
-				return r.hasBacklog(ctx)
 			case unsettled && r.form == withHeader: // it could no longer be settled
 				return true
+			case unsettled && !looked:
+				looked = true
+				r.takeAhead()
+			case unsettled && onlyLooks:
+				return false
+			default:
+				r.refill()
 			}
-			r.refill()
 		}
 		select {
 		case err := <-r.pending:
@@ -50,10 +54,35 @@ func (r *reader) holds() (has, unsettled bool) {
 	return len(r.rest) > 0 || len(r.queue) > 0 && time.Since(r.takenAt) <= r.freshFor(), r.unsettled
 }
 
-// hasBacklog tells whether the group has messages that nobody holds, or a read is likely to fail.
-func (r *reader) hasBacklog(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
-	defer cancel()
-	g, err := r.group.store.Group(ctx, r.group.d, r.group.name)
-	return err != nil || g.Total.Lag+g.Returned > g.InFlight
+// takeAhead begins to take the next message, if there is one, and acknowledges nothing.
+func (r *reader) takeAhead() {
+	r.mu.Lock()
+	old := r.takeUnreadLocked()
+	r.mu.Unlock()
+	r.begin(func() error {
+		r.tell(client.TopicUnread, old)
+		messages, err := r.consumer.Take(r.ctx, 1)
+		if len(messages) > 0 {
+			r.hold(messages)
+		}
+		return err
+	})
+}
+
+// ackBeforeTaken begins to acknowledge the last message if takeAhead has found the next, and tells whether it did.
+func (r *reader) ackBeforeTaken() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.unsettled || len(r.queue) == 0 {
+		return false
+	}
+	r.unsettled = false
+	r.consumer.Done(r.current)
+	r.begin(func() error {
+		if _, err := r.consumer.Take(r.ctx, 0); err != nil {
+			return err
+		}
+		return r.checkProgress()
+	})
+	return true
 }

@@ -12,6 +12,7 @@ import (
 
 // A position is where a descriptor's reads have got to.
 type position struct {
+	first      int64       // the offset of the read that fetched the version
 	start, end int64       // of the last read that gave bytes
 	ends       int         // how many reads have found the end of the file since
 	retriedAt  time.Time   // of the second of those
@@ -22,15 +23,15 @@ type position struct {
 func (p position) follows() bool { return p.ends >= 2 && time.Since(p.retriedAt) > dc.ReplacePause }
 
 // Read sees one version of the value, and what is appended to it. It goes on to the present version at offset 0, at the
-// offset of the last read, after a lock call, and when it keeps trying at the end of the file.
+// offset where it began with the last one, when it has got a lock, and when it keeps trying at the end of the file.
 func (h *Handle) Read(ctx context.Context, dst []byte, off int64) (n int, err error) {
 	h.mu.Lock()
 	seen, loaded, at := h.seen, h.loaded, h.position
 	h.mu.Unlock()
 	size, seeks := int64(len(seen)), off < at.start || off > at.end
 	switch {
-	case off == 0 || !loaded || off == at.start && off < size:
-		seen, err = h.load(ctx, len(dst))
+	case off == 0 || !loaded || off == at.first && off < size:
+		seen, err = h.load(ctx, off, len(dst))
 	case off >= size || seeks && off+int64(len(dst)) > size:
 		seen, err = h.extend(ctx, seen, at.checked, at.follows() || seeks && off > size)
 	}
@@ -49,7 +50,7 @@ func (h *Handle) Read(ctx context.Context, dst []byte, off int64) (n int, err er
 }
 
 // load fetches the version for a read of so many bytes.
-func (h *Handle) load(ctx context.Context, asked int) ([]byte, error) {
+func (h *Handle) load(ctx context.Context, off int64, asked int) ([]byte, error) {
 	h.mu.Lock()
 	stats, copies := h.stats, h.copies
 	h.mu.Unlock()
@@ -67,7 +68,7 @@ func (h *Handle) load(ctx context.Context, asked int) ([]byte, error) {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.seen, h.loaded, h.position = chosen.Data, true, position{checked: chosen.Revision}
+	h.seen, h.loaded, h.position = chosen.Data, true, position{first: off, checked: chosen.Revision}
 	h.stats, h.ownStat, h.copies = nil, Version{}, false
 	return h.seen, nil
 }
@@ -122,8 +123,8 @@ func (h *Handle) toCopy(now Version) Version {
 	return now
 }
 
-// forgetReads makes the next read fetch the value.
-func (h *Handle) forgetReads() {
+// ForgetReads makes the next read fetch the value. It is called when the descriptor has got a lock.
+func (h *Handle) ForgetReads() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.loaded, h.stats, h.ownStat = false, nil, Version{}

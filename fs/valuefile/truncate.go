@@ -112,7 +112,6 @@ func (h *Handle) BeforeLock(ctx context.Context) error {
 	h.cancelTruncation()
 	h.swapOverlap(nil)
 	h.locked.Store(true)
-	h.forgetReads()
 	h.writer.keep()
 	h.letReadersGo(ctx)
 	return err
