@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -58,11 +59,13 @@ func (d *document) Open(ctx context.Context, flags uint32) (synth.Handle, error)
 
 func (d *document) open(ctx context.Context, flags uint32) *documentHandle {
 	truncates := flags&unix.O_TRUNC != 0
-	return &documentHandle{
+	h := &documentHandle{
 		d: d, opener: caller(ctx), closes: synth.NewCloseTracker(ctx, d.key),
 		atEnd: flags&unix.O_APPEND != 0, appends: flags&unix.O_APPEND != 0 && !truncates, dirty: truncates,
 		writers: synth.NewWriters(ctx),
 	}
+	h.noteEmptying()
+	return h
 }
 
 // Truncate implements synth.Truncater, for truncate(2).
@@ -80,11 +83,38 @@ func (d *document) errPartial() error {
 	return dc.Errorf(dc.Invalid, "write", d.key, "the file can only be written from its start, or appended to")
 }
 
+// emptying has, as keys, the handles that have truncated their document and written nothing.
+var emptying sync.Map
+
+func (h *documentHandle) noteEmptying() {
+	if h.overtaken.Store(false); h.dirty && len(h.text) == 0 {
+		emptying.Store(h, nil)
+	}
+}
+
+// overtakeEmptying precedes the first write of a new content, which the close of an earlier descriptor must not remove.
+// The cp of uutils has its target open twice.
+func (h *documentHandle) overtakeEmptying() {
+	for key := range emptying.Range {
+		if other := key.(*documentHandle); other.d.key == h.d.key {
+			other.overtaken.Store(true)
+			emptying.Delete(other)
+		}
+	}
+}
+
+// pendingLocked tells whether there is something to commit.
+func (h *documentHandle) pendingLocked() bool {
+	return h.dirty && (len(h.text) > 0 || !h.overtaken.Load())
+}
+
 type documentHandle struct {
 	d       *document
 	opener  dc.Principal
 	atEnd   bool // the offsets of writes mean nothing
 	writers *synth.Writers
+
+	overtaken atomic.Bool // see overtakeEmptying
 
 	mu      sync.Mutex
 	closes  synth.CloseTracker
@@ -121,6 +151,9 @@ func (h *documentHandle) Read(ctx context.Context, dst []byte, off int64) (_ int
 func (h *documentHandle) Write(ctx context.Context, data []byte, off int64) (int, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	if len(h.text) == 0 && !h.appends {
+		h.overtakeEmptying()
+	}
 	if h.refused == nil {
 		h.refused = h.writeLocked(ctx, data, off)
 	}
@@ -155,6 +188,7 @@ func (h *documentHandle) Resize(_ context.Context, size int64) error {
 		return h.d.errPartial()
 	}
 	h.text, h.appends, h.dirty = h.text[:size], false, true
+	h.noteEmptying()
 	return nil
 }
 
@@ -200,7 +234,7 @@ func (h *documentHandle) Close(ctx context.Context) error {
 
 func (h *documentHandle) commitLocked(ctx context.Context) error {
 	defer h.settleLocked()
-	if !h.dirty || h.refused != nil {
+	if !h.pendingLocked() || h.refused != nil {
 		return nil
 	}
 	h.dirty = false
@@ -226,6 +260,7 @@ func (h *documentHandle) settleLocked() {
 }
 
 func (h *documentHandle) Release() {
+	emptying.Delete(h)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.settleLocked()
@@ -242,9 +277,11 @@ type savedDocument struct {
 
 // Suspend implements synth.Suspender. It commits nothing.
 func (h *documentHandle) Suspend(context.Context) (json.RawMessage, error) {
+	emptying.Delete(h)
 	return handover.Marshal(savedDocument{
 		Closes: h.closes.Save(), Seen: h.seen, Text: h.text, AtEnd: h.atEnd, Appends: h.appends,
-		Dirty: h.dirty, Settles: h.settled != nil, Refused: synth.SaveError(h.refused), Writers: h.writers.Save(),
+		Dirty: h.pendingLocked(), Settles: h.settled != nil, Refused: synth.SaveError(h.refused),
+		Writers: h.writers.Save(),
 	})
 }
 
@@ -254,7 +291,7 @@ func (d *document) resume(ctx context.Context, saved savedDocument) *documentHan
 		seen: saved.Seen, text: saved.Text, appends: saved.Appends, dirty: saved.Dirty,
 		refused: saved.Refused.Restore(), writers: saved.Writers.Restore(),
 	}
-	if saved.Settles {
+	if h.noteEmptying(); saved.Settles {
 		h.settled = make(chan struct{})
 	}
 	return h

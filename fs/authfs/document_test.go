@@ -30,4 +30,7 @@ func TestDocumentOfAKilledWriterIsNotCommitted(t *testing.T) {
 	s.Want(`sh -c 'echo more; exit 129' >&3; exec 3>&-; cat policy`, "old")
 	// A process that only inherited the descriptor is no writer.
 	s.Want(`exec 3>policy; echo new >&3; sh -c 'exit 129'; exec 3>&-; cat policy`, "new")
+	// An earlier truncation does not remove a later content.
+	s.Want(`exec 3>policy; echo newer >policy; exec 3>&-; cat policy`, "newer")
+	s.Want(`: >policy; cat policy`, "")
 }
