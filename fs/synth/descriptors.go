@@ -19,8 +19,17 @@ type Descriptor struct {
 // the daemon may not inspect, and once ctx has ended.
 //
 // It reads fdinfo, which unlike stat(2) of /proc/PID/fd/N sends no request to this mount. A server has thousands of
-// descriptors, so it makes only three system calls for each, where package os would make ten.
+// descriptors, so it makes only three or four system calls for each, where package os would make ten.
 func HasDescriptor(ctx context.Context, thread uint32, matches func(Descriptor) bool) bool {
+	var threads unix.Stat_t // has two links, and one for each
+	several := unix.Stat(procPath(thread, "task"), &threads) == nil && threads.Nlink > 3
+	return hasDescriptor(ctx, thread, several, matches)
+}
+
+// hasDescriptor does not read the fdinfo of an epoll instance if the process may be polling. That would wait for its
+// POLL to this mount, and not even SIGKILL would end the wait. But the link that identifies one can wait for execve(2),
+// and so for a flush. A process in that call has one thread.
+func hasDescriptor(ctx context.Context, thread uint32, mayPoll bool, matches func(Descriptor) bool) bool {
 	dir, err := unix.Open(procPath(thread, "fdinfo"), unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return false
@@ -34,12 +43,23 @@ func HasDescriptor(ctx context.Context, thread uint32, matches func(Descriptor) 
 		}
 		_, _, names = unix.ParseDirent(entries[:n], -1, names[:0])
 		for _, name := range names {
-			if d, ok := readDescriptor(dir, name); ok && matches(d) {
+			d, ok := Descriptor{}, true
+			if !mayPoll || !isEpoll(dir, name) {
+				d, ok = readDescriptor(dir, name)
+			}
+			if ok && matches(d) {
 				return true
 			}
 		}
 	}
 	return false
+}
+
+func isEpoll(dir int, name string) bool {
+	const link = "anon_inode:[eventpoll]"
+	var text [len(link)]byte
+	_, err := unix.Readlinkat(dir, "../fd/"+name, text[:])
+	return err == nil && string(text[:]) == link
 }
 
 func readDescriptor(dir int, name string) (Descriptor, bool) {

@@ -58,7 +58,7 @@ func (r *replay) unread(thread uint32, key string) (behind bool) {
 	start, end := r.start, r.start+int64(len(r.kept))
 	r.mu.Unlock()
 	ino, seen := inode(key), 0
-	atEnd := end == start || HasDescriptor(context.Background(), thread, func(d Descriptor) bool {
+	atEnd := end == start || hasDescriptor(context.Background(), thread, true, func(d Descriptor) bool {
 		seen++
 		behind = behind || d.Inode == ino && d.Position >= start && d.Position < end
 		return d.Inode == ino && d.Position == end || seen > maxDescriptors

@@ -60,6 +60,7 @@ for line in 'one\n', 'two\n':
     assert not loop.poll(0.1)
     publish(line); assert loop.poll(30) and os.read(fd, 99) == line.encode()`), "")
 	s.Want(inPython("question", `
+loop = select.epoll()
 publish('one\ntwo\nthree\n'); fd = os.open('.dc/fetch', os.O_RDWR)
 for piece in b'from', b'=1', b' limit=1\n':  # a poll in between does not end the request
     ready(fd, 0.1); os.write(fd, piece)
@@ -67,6 +68,7 @@ assert ready(fd); answer = os.read(fd, 999)
 assert b'two' in answer and b'three' not in answer, answer
 os.write(fd, b'from=3 follow\n'); assert idle(fd)
 publish('four\n'); assert ready(fd) and b'four' in os.read(fd, 999) and idle(fd)
+loop.register(fd, select.EPOLLIN); assert not loop.poll(0.1)
 os.lseek(fd, -1, os.SEEK_CUR); assert ready(fd, 0)`), "")
 }
 
