@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"slices"
 	"testing"
+	"time"
 
 	"missingos/tests/internal/localcluster"
 	"missingos/tests/need"
@@ -50,7 +51,7 @@ func startCluster(t *testing.T, nodes int) (mount string) {
 func run(t *testing.T, argv ...string) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), argv[0], argv[1:]...)
-	cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
+	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = t.Output(), t.Output(), 10*time.Second
 	if err := cmd.Run(); err != nil {
 		t.Fatalf("%s: %v", cmd, err)
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -20,10 +21,14 @@ type call struct{ src, dst, request string }
 
 var errHung = errors.New("it hangs")
 
-// perform runs a way. It returns errHung if it had to be killed.
+// perform runs a way. It returns errHung if it had to be killed, and ends the program if even that does not help.
 func (t *table) perform(ctx context.Context, w way, c call) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, t.timeout)
 	defer cancel()
+	stuck := time.AfterFunc(t.timeout+time.Minute, func() {
+		log.Fatalf("FAIL %s: %s from %s to %s hangs, and SIGKILL does not end it", t.place, w.name, c.src, c.dst)
+	})
+	defer stuck.Stop()
 	if w.script != "" {
 		err = t.runScript(ctx, w, c)
 	} else {

@@ -13,8 +13,8 @@ import (
 
 var (
 	smallText = lines(5)
-	lockText  = lines(500)  // 51 KiB, since a lock file holds 64
-	largeText = lines(3000) // 322 KiB
+	lockText  = lines(315) // 51 KiB, since a lock file holds 64
+	largeText = lines(800) // 320 KiB
 )
 
 // A source is a kind of file with content that ends, and does not change.

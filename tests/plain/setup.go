@@ -148,7 +148,7 @@ func (s *setup) otherNode() string {
 func lines(n int) string {
 	var b strings.Builder
 	for i := range n {
-		fmt.Fprintf(&b, "line %d %s\n", i, strings.Repeat("x", 1+i%199))
+		fmt.Fprintf(&b, "line %d %s\n", i, strings.Repeat("x", 1+i))
 	}
 	return b.String()
 }

@@ -174,6 +174,7 @@ func idioms() (all []way) {
 		way{"go-deadline", waits, goWorker, ""},
 		way{"java-copy", copyFile | removes, java, ""},
 		way{"java-channel", copies | byName | inKernel, java, ""},
+		way{"java-buffered-on", followsPipe, java, ""},
 		way{"java-scanner-on", followsPipe, java, ""},
 		way{"rust-copy", copyFile, rust, ""},
 	)

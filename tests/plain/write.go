@@ -29,7 +29,7 @@ type target struct {
 var targets = []target{
 	{"row", smallText, "", "", resetValue(makeRow)},
 	{"row-large", largeText, "", "", resetValue(makeRow)},
-	{"lock", smallText, lines(700), "", resetValue(makeLockFile)},
+	{"lock", smallText, lines(400), "", resetValue(makeLockFile)},
 	{"ctl", "range-load 123456\n", "range-load 12345x\n", "123456", func(s *setup) (string, func() string) {
 		path := s.write(s.dir("kv")+"/.dc/ctl", "range-load 2500\n")
 		return path, func() string { return s.field(path, "range-load") }

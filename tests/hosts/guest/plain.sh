@@ -2,4 +2,8 @@
 trap ': >/dc/auth/policy' EXIT
 set -o pipefail
 cd /opt/hosts/plain
-./plain -v -timeout 2m -run "$(<cells)" 2>&1 | tee output | grep -vE '^(ok|listed) '
+# An emulator runs about five cells a second. The default is every system call, and every tool on a few kinds.
+some='/sys-|host/read/(row|unsized|stream)/|task/read/(clone|log|output)/|host/follow/(row|stream)/'
+some+='|task/follow/(log|queue)/|(host/write/ctl|task/write/document)/.*/(good|bad-bare)$'
+cells=$(<cells)
+./plain -v -timeout 2m -run "${cells:-$some}" 2>&1 | tee output | grep -vE '^(ok|listed) '

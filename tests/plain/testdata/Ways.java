@@ -54,7 +54,8 @@ public class Ways {
                 return;
         }
         if (!way.equals("lines")) out.write(line("open"));
-        var reader = new BufferedReader(new InputStreamReader(in));
+        InputStream bytes = way.equals("buffered-on") ? new BufferedInputStream(in) : in; // as System.in is
+        var reader = new BufferedReader(new InputStreamReader(bytes));
         for (String text = ""; !"end".equals(text); ) {
             text = reader.readLine();
             if (text != null) out.write(line(text));
