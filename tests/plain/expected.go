@@ -56,7 +56,7 @@ var exceptions = []expectation{
 	allow(wrong, "released rule: each open of a clone file is independent, and the tool opens its input again",
 		"read", cloneKinds, `uutils-tail(-c)?`, every),
 	allow(wrong, "released rule: a value is read as of the first read, and the tool takes its size before that",
-		"busy", every, `busybox-tar|sys-mmap-.*`, every),
+		"busy", every, `busybox-tar|java-channel|sys-mmap-.*`, every),
 	allow(wrong, "kernel: a stream must be a regular file, for which bash drops the timeout",
 		"follow", every, `bash-read-t`, every),
 	allow(wrong, "kernel: sendfile ends at the size that the kernel last saw, without a request",
