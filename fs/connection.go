@@ -70,6 +70,7 @@ type connection struct {
 type pendingRequest struct {
 	interrupted bool // by the kernel
 	recalled    bool // it was interrupted in order to be parked
+	poll        bool // go-fuse does not know it, and would have the kernel repeat an interrupt without a pause
 }
 
 func bytesOf[T any](v *T) []byte { return unsafe.Slice((*byte)(unsafe.Pointer(v)), unsafe.Sizeof(*v)) }
@@ -166,7 +167,7 @@ func (c *connection) interrupt(unique uint64) bool {
 	return n == 0
 }
 
-// admitLocked notes a request as pending, unless it only interrupts a parked one.
+// admitLocked notes a request as pending, unless it only interrupts a parked one or a poll.
 func (c *connection) admitLocked(h *fuse.InHeader) bool {
 	if h.Opcode == opInterrupt {
 		unique := (*fuse.InterruptIn)(unsafe.Pointer(h)).Unique
@@ -174,12 +175,14 @@ func (c *connection) admitLocked(h *fuse.InHeader) bool {
 			p.Interrupted = true
 			return false
 		}
-		if p, ok := c.pending[unique]; ok {
+		if p, ok := c.pending[unique]; p.poll {
+			return false
+		} else if ok {
 			p.interrupted = true
 			c.pending[unique] = p
 		}
 	}
-	c.pending[h.Unique] = pendingRequest{}
+	c.pending[h.Unique] = pendingRequest{poll: h.Opcode == opPoll}
 	return true
 }
 
