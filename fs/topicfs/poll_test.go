@@ -80,6 +80,10 @@ assert os.read(fd, 99) == b'one\n'
 assert ready(fd) and ready(fd, 0) and lag() == 2
 assert os.read(fd, 99) == b'two\n' and not ready(fd, 0) and lag() == 1
 assert idle(fd); until(lambda: lag() == 0)`), "")
+	s.Want(inPython("spins", `
+publish('one\n'); fd = os.open('groups/g/next', os.O_RDONLY)
+assert os.read(fd, 99) == b'one\n'
+until(lambda: not ready(fd, 0) and lag() == 0)`), "")
 	s.Want(inPython("unread", `
 publish('one\n'); fd = os.open('groups/g/next', os.O_RDONLY)
 assert ready(fd); os.close(fd)

@@ -71,20 +71,21 @@ type reader struct {
 
 	reporting turn // held while the leader is told what was and was not read
 
-	mu        sync.Mutex
-	timers    *suspend.Timers        // of the task that has opened it; nil for others
-	queue     []client.TopicDelivery // leased, and not begun
-	takenAt   time.Time
-	first     client.TopicLease // of those taken then, while the leader counts it as delivered
-	current   client.TopicLease // the message that was begun last
-	buf, rest []byte            // its text, and what is not read of that
-	unread    bool              // it goes back unless the reader finishes it
-	unsettled bool              // it was read to its end, and its reader may still settle it
-	extended  time.Duration     // what its reader has last extended its lease by; 0: the visibility timeout
-	read      []client.TopicLease
-	expiry    *time.Timer // runs giveBackOld
-	report    *time.Timer // runs reportRead
-	stall     *time.Timer // runs reportStall
+	mu         sync.Mutex
+	timers     *suspend.Timers        // of the task that has opened it; nil for others
+	queue      []client.TopicDelivery // leased, and not begun
+	takenAt    time.Time
+	first      client.TopicLease // of those taken then, while the leader counts it as delivered
+	current    client.TopicLease // the message that was begun last
+	buf, rest  []byte            // its text, and what is not read of that
+	unread     bool              // it goes back unless the reader finishes it
+	polledPast client.TopicLease // the last message behind which a poll has found none
+	unsettled  bool              // it was read to its end, and its reader may still settle it
+	extended   time.Duration     // what its reader has last extended its lease by; 0: the visibility timeout
+	read       []client.TopicLease
+	expiry     *time.Timer // runs giveBackOld
+	report     *time.Timer // runs reportRead
+	stall      *time.Timer // runs reportStall
 }
 
 var (

@@ -27,7 +27,7 @@ func (r *reader) AwaitData(ctx context.Context, onlyLooks bool) bool {
 			case unsettled && !looked:
 				looked = true
 				r.takeAhead()
-			case unsettled && onlyLooks:
+			case unsettled && onlyLooks && r.firstLook():
 				return false
 			default:
 				r.refill()
@@ -52,6 +52,15 @@ func (r *reader) holds() (has, unsettled bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return len(r.rest) > 0 || len(r.queue) > 0 && time.Since(r.takenAt) <= r.freshFor(), r.unsettled
+}
+
+// firstLook is true once for each message. A program that looks again is waiting in a loop.
+func (r *reader) firstLook() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	first := r.polledPast != r.current
+	r.polledPast = r.current
+	return first
 }
 
 // takeAhead begins to take the next message, if there is one, and acknowledges nothing.
