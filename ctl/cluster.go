@@ -224,7 +224,9 @@ func runCall(ctx context.Context, env *Env, _ any, args []string) error {
 	if strings.HasSuffix(path, "/.dc/txn") {
 		return until(ctx, func() error { return callTxn(env, path) })
 	}
-	return until(ctx, func() error { return call(env, path, wholeRequests(path, env.Stdin)) }) // the answer may be a stream
+	return until(ctx, func() error {
+		return call(env, path, wholeRequests(path, env.Stdin))
+	}) // the answer may be a stream
 }
 
 // call writes a request into a clone file and copies the answer to standard output.

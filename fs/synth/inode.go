@@ -224,8 +224,8 @@ func (k *kernelInode) getAttr(ctx context.Context, h *fuse.InHeader, s stamp, se
 	return false
 }
 
-// awaitCopyLocked waits a moment for the end of a copy, so that a new size can be applied. If it goes on, the users that
-// have left join it again, since they will find its pages.
+// awaitCopyLocked waits a moment for the end of a copy, so that a new size can be applied. If it goes on, the users
+// that have left join it again, since they will find its pages.
 func (k *kernelInode) awaitCopyLocked(ctx context.Context, c *pagedCopy, left []*inodeUser) {
 	k.mu.Unlock()
 	select {

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The kernel asks with POLL whether a file is ready, and asks again when it is woken. See docs/design/synthetic.md#poll.
+// The kernel asks with POLL whether a file is ready, and again when it is woken. See docs/design/synthetic.md#poll.
 
 // A Pollable is a stream whose reads can wait for ever. Other handles are always ready, like regular files.
 type Pollable interface {
