@@ -520,3 +520,18 @@ func TestALookupFailsOnce(t *testing.T) {
 		t.Errorf("the room was asked %d times, want 2: once before the quorum was gone, once after", n)
 	}
 }
+
+func TestTacGetsAllOfAnAnswerThatComesInParts(t *testing.T) {
+	commit := func(context.Context, []byte) (synth.Source, error) {
+		line := 0
+		return synth.Pages(func(context.Context) ([]byte, error) {
+			if line++; line > 3 {
+				return nil, io.EOF
+			}
+			return fmt.Appendln(nil, line), nil
+		}), nil
+	}
+	ask := synth.Clone("t/ask", synth.CloneSpec{Question: true, Commit: commit})
+	dir, _ := mount(t, synth.Static("t", synth.Named{Name: "ask", Node: ask}))
+	expect(t, dir, `exec 3<>t/ask; echo >&3; tac <&3`, "3\n2\n1")
+}

@@ -112,8 +112,14 @@ func (s *Server) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.A
 	defer done()
 	s.observeCheck(ctx, &in.InHeader)
 	st := s.attr(ctx, &in.InHeader, out, stat)
+	seeks := in.Flags()&fuse.FUSE_GETATTR_FH != 0 // only SEEK_END names its handle
 	if st == fuse.OK {
-		s.showAttr(ctx, &in.InHeader, &out.Attr, in.Flags()&fuse.FUSE_GETATTR_FH != 0)
+		s.showAttr(ctx, &in.InHeader, &out.Attr, seeks)
+	}
+	if seeks {
+		if o, ok := s.handle(in.Fh()); ok && o.replay != nil {
+			o.replay.seekEnd()
+		}
 	}
 	return st
 }

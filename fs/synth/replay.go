@@ -2,6 +2,7 @@ package synth
 
 import (
 	"context"
+	"math"
 	"sync"
 
 	"missingos/srv/dc"
@@ -19,6 +20,7 @@ type replay struct {
 	mu    sync.Mutex
 	start int64 // the offset of kept
 	kept  []byte
+	fills bool // see seekEnd
 }
 
 func (r *replay) Read(ctx context.Context, dst []byte, off int64) (int, error) {
@@ -26,6 +28,9 @@ func (r *replay) Read(ctx context.Context, dst []byte, off int64) (int, error) {
 		return n, err
 	}
 	n, err := r.from.Read(ctx, dst, off)
+	if n > 0 && err == nil {
+		n += r.fill(ctx, dst[n:], off+int64(n))
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if drop := len(r.kept) - replayBytes; drop > replayBytes {
@@ -33,6 +38,26 @@ func (r *replay) Read(ctx context.Context, dst []byte, off int64) (int, error) {
 	}
 	r.kept = append(r.kept, dst[:n]...)
 	return n, err
+}
+
+// seekEnd notes a seek to the end. A program that begins so, as tac(1) does, takes a short read for the end.
+func (r *replay) seekEnd() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.fills = r.fills || len(r.kept) == 0
+}
+
+// fill reads on for such a program, unless the answer pauses. The next read gets the end or the error again.
+func (r *replay) fill(ctx context.Context, dst []byte, off int64) (n int) {
+	r.mu.Lock()
+	fills := r.fills && !NonBlocking(ctx)
+	r.mu.Unlock()
+	if fills && len(dst) > 0 {
+		briefly, cancel := context.WithTimeout(ctx, fillWait)
+		defer cancel()
+		n, _ = readFull(briefly, r.from, dst, off, math.MaxInt64)
+	}
+	return n
 }
 
 // again reads what has been read before; 0 bytes if off is where the answer goes on.
@@ -70,5 +95,5 @@ func (r *replay) unread(thread uint32, key string) (behind bool) {
 func (r *replay) reset() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.kept = nil
+	r.kept, r.fills = nil, false
 }
