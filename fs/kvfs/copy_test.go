@@ -106,6 +106,16 @@ same(os.read(fd, 1) + os.pread(fd, 1, 1), b'ol'); fcntl.flock(fd, fcntl.LOCK_UN)
 put(writers[1], b'new'); same(os.read(fd, 9), b'ld')`,
 		"empty-at-the-open": `
 put(row, b''); fd = os.open(row, os.O_RDONLY); put(row, b'new'); same(cat(fd), b'new')`,
+		"under-landlock": `
+import ctypes, struct
+put(row, b'value'); libc, scan = ctypes.CDLL(None), os.path.dirname(row) + '/.dc/scan'
+held, read_file = [os.open(path, os.O_RDWR) for path in (row, scan)], 4
+assert libc.prctl(38, 1, 0, 0, 0) == 0  # PR_SET_NO_NEW_PRIVS
+if (rules := libc.syscall(444, struct.pack('Q', read_file), 8, 0)) >= 0:  # landlock_create_ruleset
+    for path in row, scan, os.path.dirname(local):
+        assert libc.syscall(445, rules, 1, struct.pack('Qi', read_file, os.open(path, os.O_PATH)), 0) == 0
+    assert libc.syscall(446, rules, 0) == 0
+same(cat(os.open(row, os.O_RDONLY)), b'value'); assert cat(os.open(scan, os.O_RDONLY)) == cat(held[1]) != b''`,
 		"generated": `
 put(row, b'value'); control = os.path.dirname(row) + '/.dc/'
 for flags in os.O_RDWR, os.O_RDWR | os.O_TRUNC:

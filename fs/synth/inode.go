@@ -215,12 +215,23 @@ func (k *kernelInode) getAttr(ctx context.Context, h *fuse.InHeader, s stamp, se
 	if k.protectsLocked(s, restarts) && (len(left) > 0 || seeks && s.size != k.told.size) {
 		k.awaitCopyLocked(ctx, c, left)
 	}
+	return k.answerLocked(h, setsSize, s, seeks)
+}
+
+// answer notes attributes for a thread that must have this inode, or returns true if the kernel must not apply them.
+func (k *kernelInode) answer(h *fuse.InHeader, kind answerKind, s stamp) (hide bool) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.answerLocked(h, kind, s, false)
+}
+
+func (k *kernelInode) answerLocked(h *fuse.InHeader, kind answerKind, s stamp, seeks bool) (hide bool) {
 	needed := k.protectsLocked(s, func(*inodeUser) bool { return false }) || k.unsized > 0 && s.size == 0
 	if needed && !seeks && (s.perm == k.told.perm || !k.known) {
-		k.size.tell(h, hidden, k.told.size)
+		k.size.hide(h, kind)
 		return true
 	}
-	k.tellLocked(h, setsSize, s)
+	k.tellLocked(h, kind, s)
 	return false
 }
 

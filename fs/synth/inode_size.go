@@ -68,6 +68,12 @@ func (k *kernelSize) tell(h *fuse.InHeader, kind answerKind, size int64) {
 	k.answers = append(k.answers, a)
 }
 
+// hide is tell for an answer that the kernel is kept from applying.
+func (k *kernelSize) hide(h *fuse.InHeader, kind answerKind) {
+	k.tell(h, hidden, k.size)
+	k.answers[len(k.answers)-1].kind = kind
+}
+
 // hear notes any request about the inode, and tells whether the last one of its thread was a lookup.
 func (k *kernelSize) hear(h *fuse.InHeader) (lookedUp bool) {
 	k.answers = slices.DeleteFunc(k.answers, func(a sizeAnswer) bool {

@@ -47,17 +47,38 @@ func (s *Server) rememberFile(n Node, at place, a *fuse.Attr, h *fuse.InHeader) 
 		return s.remember(n, at)
 	}
 	key, told, alone := n.Key(), stampOf(a), isParallel(n)
+	anchors := !alone && s.door.guest != nil && opensPath(h.Pid)
+	s.mu.Lock()
+	alone = alone || !anchors && s.repeated[h.Pid].key == key
+	id := s.rememberLocked(n, key, at, alone)
+	e := s.nodes[id]
+	e.anchored = e.anchored || anchors
+	s.mu.Unlock()
+	switch {
+	case e.inode.lookUp(h, told):
+	case s.needsUsualInode(id, h.Pid) || opensPath(h.Pid):
+		if e.inode.answer(h, mayBeUnused, told) {
+			s.hideAnswer(id, &e.inode)
+		}
+	default:
+		s.Forget(id, 1)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		id = s.rememberLocked(n, key, at, true)
+		s.nodes[id].inode.lookUp(h, told)
+	}
+	return id
+}
+
+// needsUsualInode tells whether a thread may be under a rule of Landlock for the file, which holds for one inode only.
+// Such a thread has no_new_privs. So has every task, where the sign is that the file was opened with O_PATH.
+func (s *Server) needsUsualInode(id uint64, thread uint32) bool {
+	if s.door.guest == nil {
+		return string(statusLine(thread, "NoNewPrivs")) == "1"
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	alone = alone || s.repeated[h.Pid].key == key
-	if usual := s.nodes[s.byKey[key]]; usual != nil && !alone {
-		if alone = !usual.inode.lookUp(h, told); !alone {
-			return s.rememberLocked(n, key, at, false)
-		}
-	}
-	id := s.rememberLocked(n, key, at, alone)
-	s.nodes[id].inode.lookUp(h, told)
-	return id
+	return s.nodes[id] != nil && s.nodes[id].anchored
 }
 
 // admit adds the caller of an OPEN to the users of its inode. It returns nil if the open is to be repeated with an
@@ -75,6 +96,9 @@ func (s *Server) admit(ctx context.Context, in *fuse.OpenIn, n Node) *inodeUser 
 		k.awaitReaders(ctx, in.Pid, in.Flags&unix.O_TRUNC != 0)
 	}
 	u := k.open(&in.InHeader, in.Flags, unsized, mayRefuse)
+	if u == nil && s.needsUsualInode(in.NodeId, in.Pid) {
+		return k.open(&in.InHeader, in.Flags, unsized, false)
+	}
 	if u == nil {
 		s.expectRepeat(in.Pid, key)
 	}
@@ -123,9 +147,13 @@ func (s *Server) showAttr(ctx context.Context, h *fuse.InHeader, a *fuse.Attr, s
 		return
 	}
 	if k, _ := s.inodeOf(h.NodeId); k.getAttr(ctx, h, stampOf(a), seeks) {
-		s.raise(h.NodeId, k)
-		s.kernel.dropAnswers(h.NodeId)
+		s.hideAnswer(h.NodeId, k)
 	}
+}
+
+func (s *Server) hideAnswer(node uint64, k *kernelInode) {
+	s.raise(node, k)
+	s.kernel.dropAnswers(node)
 }
 
 // showContent gives the content whose size the caller of h is about to see to the descriptors that it has just opened.

@@ -134,7 +134,7 @@ func recovered(records *handover.Section) *Saved {
 }
 
 func (s *Server) inherit(n savedNode) {
-	e := &entry{key: string(n.Key), shared: !n.Alone, lookups: n.Lookups, isDir: n.IsDir}
+	e := &entry{key: string(n.Key), shared: !n.Alone, lookups: n.Lookups, isDir: n.IsDir, anchored: n.Anchored}
 	e.place = place{path: string(n.Path), unknown: n.Unknown}
 	if n.Data != 0 {
 		e.place.route = &route{data: n.Data}

@@ -70,7 +70,9 @@ type entry struct {
 	shared  bool   // found through byKey
 	lookups uint64 // how many of them the kernel has not forgotten
 	isDir   bool
-	inode   kernelInode
+
+	inode    kernelInode
+	anchored bool // see needsUsualInode
 
 	creator  uint32    // see expectCheck
 	creation *creation // if it was deferred, and has not succeeded; node is nil then

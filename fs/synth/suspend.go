@@ -58,15 +58,16 @@ type Saved struct {
 
 // A savedNode has bytes for strings, since names need not be UTF-8.
 type savedNode struct {
-	ID      uint64
-	Key     []byte
-	Path    []byte
-	Unknown bool `json:",omitempty"`
-	Alone   bool `json:",omitempty"` // see [Parallel]
-	IsDir   bool `json:",omitempty"`
-	Lookups uint64
-	Data    uint64   `json:",omitempty"` // of its route
-	Names   [][]byte `json:",omitempty"`
+	ID       uint64
+	Key      []byte
+	Path     []byte
+	Unknown  bool `json:",omitempty"`
+	Alone    bool `json:",omitempty"` // see [Parallel]
+	IsDir    bool `json:",omitempty"`
+	Lookups  uint64
+	Anchored bool     `json:",omitempty"`
+	Data     uint64   `json:",omitempty"` // of its route
+	Names    [][]byte `json:",omitempty"`
 }
 
 type savedHandle struct {
@@ -199,7 +200,7 @@ func (s *Server) suspendHandle(ctx context.Context, o *open) savedHandle {
 func (e *entry) save(id uint64) savedNode {
 	n := savedNode{
 		ID: id, Key: []byte(e.key), Path: []byte(e.place.path), Unknown: e.place.unknown, Alone: !e.shared,
-		IsDir: e.isDir, Lookups: e.lookups,
+		IsDir: e.isDir, Lookups: e.lookups, Anchored: e.anchored,
 	}
 	for r := e.place.route; r != nil; r = r.parent {
 		if n.Data = r.data; r.data == 0 {

@@ -68,6 +68,12 @@ func sendsToPipe(thread uint32) bool {
 	return err == nil && target.Mode&unix.S_IFMT == unix.S_IFIFO
 }
 
+// opensPath tells whether a thread is seen to be opening a file with O_PATH.
+func opensPath(thread uint32) bool {
+	flags, ok := parseOpening(syscallOf(thread))
+	return ok && flags&(unix.O_PATH|unix.O_DIRECTORY) == unix.O_PATH
+}
+
 func sameProcess(thread, other uint32) bool {
 	task := procPath(thread, "task/"+strconv.FormatUint(uint64(other), 10))
 	return thread != 0 && (thread == other || unix.Access(task, unix.F_OK) == nil)
