@@ -2,6 +2,7 @@ package lines
 
 import (
 	"context"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -44,7 +45,7 @@ func play(writes []string) string {
 		}
 	}
 	for _, w := range writes {
-		note(f.Write(context.Background(), s, []byte(w)))
+		note(f.Write(dc.WithPrincipal(context.Background(), dc.Principal{PID: uint32(os.Getpid())}), s, []byte(w)))
 	}
 	log = append(log, ".")
 	note(f.End(context.Background(), s))
