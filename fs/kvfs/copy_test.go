@@ -116,6 +116,9 @@ if (rules := libc.syscall(444, struct.pack('Q', read_file), 8, 0)) >= 0:  # land
         assert libc.syscall(445, rules, 1, struct.pack('Qi', read_file, os.open(path, os.O_PATH)), 0) == 0
     assert libc.syscall(446, rules, 0) == 0
 same(cat(os.open(row, os.O_RDONLY)), b'value'); assert cat(os.open(scan, os.O_RDONLY)) == cat(held[1]) != b''`,
+		"shortened-after-fstat": `
+put(row, b'a long value'); fd = os.open(row, os.O_RDONLY); size = os.fstat(fd).st_size
+put(writers[1], b'short'); same(os.read(fd, size), b'a long value')  # Node's copyFile waits for that many bytes`,
 		"generated": `
 put(row, b'value'); control = os.path.dirname(row) + '/.dc/'
 for flags in os.O_RDWR, os.O_RDWR | os.O_TRUNC:

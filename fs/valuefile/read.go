@@ -52,7 +52,7 @@ func (h *Handle) Read(ctx context.Context, dst []byte, off int64) (n int, err er
 // load fetches the version for a read of so many bytes.
 func (h *Handle) load(ctx context.Context, off int64, asked int) ([]byte, error) {
 	h.mu.Lock()
-	stats, copies := h.stats, h.copies
+	stats, copies := h.stats, h.copies || int64(asked) == h.ownStat.Size // as sendfile(2) before Linux 6.5
 	h.mu.Unlock()
 	v, err := h.fetch(ctx, stats)
 	if err != nil {
@@ -117,7 +117,8 @@ func (h *Handle) Content(ctx context.Context) ([]byte, error) {
 func (h *Handle) toCopy(now Version) Version {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if v := h.ownStat; v.hasData() && v.Size != now.Size && v.Perm == now.Perm && time.Since(h.openedAt) < statWindow {
+	recent := time.Since(h.openedAt) < dc.OpTimeout
+	if v := h.ownStat; v.hasData() && v.Size != now.Size && v.Perm == now.Perm && recent {
 		return v
 	}
 	return now
