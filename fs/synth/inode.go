@@ -50,6 +50,11 @@ type kernelInode struct {
 
 	unsized int  // how many users need the size raised
 	raised  bool // the kernel has raisedSize in place of 0
+	// sharable says that further readers may use the raised size. Lookups of one name that each give another inode
+	// undo each other, so their work grows with the square of the number of threads.
+	sharable   bool
+	diverted   int // how many lookups the raised size has sent to another inode since divertedAt
+	divertedAt time.Time
 }
 
 // A pagedCopy is the one version of a file that the inode's pages may have, while somebody may be copying it.
@@ -80,7 +85,8 @@ func (k *kernelInode) open(h *fuse.InHeader, flags uint32, unsized, mayRefuse bo
 		k.unsized > 0 || u.unsized && (k.opens > 0 || k.size.beingEntered()) ||
 		truncates && len(k.unused) > 0 && k.told.size > 0 ||
 		!u.writing && (k.writers > 0 || k.truncated || !k.size.certain)
-	if conflicts && mayRefuse {
+	shares := k.sharable && u.unsized && !truncates
+	if conflicts && mayRefuse && !shares {
 		return nil
 	}
 	if k.opens++; u.unsized {
@@ -155,6 +161,19 @@ func (k *kernelInode) lookUp(h *fuse.InHeader, s stamp) bool {
 	}
 	k.tellLocked(h, mayBeUnused, s)
 	return true
+}
+
+// shareInstead counts a lookup that would need another inode, and tells whether it should get this one after all.
+func (k *kernelInode) shareInstead() bool {
+	const maxDiverted = 256 // in a second
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if time.Since(k.divertedAt) > time.Second {
+		k.diverted, k.divertedAt = 0, time.Now()
+	}
+	k.diverted++
+	k.sharable = k.sharable || k.unsized > 0 && k.diverted > maxDiverted
+	return k.sharable
 }
 
 // protectsLocked tells whether the file has changed under a copy. The users for which restarts is true have asked for

@@ -133,5 +133,6 @@ func (u *inodeUser) release() {
 	}
 	if u.unsized {
 		k.unsized--
+		k.sharable = k.sharable && k.unsized > 0
 	}
 }

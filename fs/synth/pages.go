@@ -56,7 +56,7 @@ func (s *Server) rememberFile(n Node, at place, a *fuse.Attr, h *fuse.InHeader) 
 	s.mu.Unlock()
 	switch {
 	case e.inode.lookUp(h, told):
-	case s.needsUsualInode(id, h.Pid) || opensPath(h.Pid):
+	case e.inode.shareInstead() || s.needsUsualInode(id, h.Pid) || opensPath(h.Pid):
 		if e.inode.answer(h, mayBeUnused, told) {
 			s.hideAnswer(id, &e.inode)
 		}
@@ -132,6 +132,9 @@ func (u *inodeUser) setHandle(h Handle) {
 	u.inode.mu.Lock()
 	defer u.inode.mu.Unlock()
 	u.shown, _ = h.(statTarget)
+	if stream, ok := h.(Streamer); ok && u.unsized && !u.writing && stream.Stream() { // it never seeks to the end
+		u.inode.sharable = true
+	}
 }
 
 // raise makes the kernel ask for the content of a file of size 0.
