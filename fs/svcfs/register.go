@@ -144,10 +144,12 @@ func endAll(ends []func()) {
 // registerGrammar lets a pause end a line that has come in pieces, because its descriptor stays open.
 type registerGrammar struct{}
 
-func (registerGrammar) Judge(_ context.Context, line string, cut bool) (lines.Verdict, error) {
+func (registerGrammar) Judge(ctx context.Context, line string, cut bool) (lines.Verdict, error) {
 	switch words := strict.Fields(line); {
 	case words[0][0] == '#' && !lines.EndsInSpace(line):
 		return lines.Doubtful, nil
+	case len(words) == 1 && !cut && !lines.EndsInSpace(line) && lines.IgnoresClose(ctx):
+		return lines.Whole, nil
 	case words[0][0] == '#', len(words) == 1:
 		return lines.Partial, nil
 	case cut:

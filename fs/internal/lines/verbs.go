@@ -44,7 +44,7 @@ func (vs Verbs) Judge(ctx context.Context, line string, cut bool) (Verdict, erro
 		return Partial, nil
 	case !known:
 		return Whole, nil
-	case bare && !cut && !spaced && v.CheckBare == nil && ignoresClose(ctx):
+	case bare && !cut && !spaced && v.CheckBare == nil && IgnoresClose(ctx):
 		return Whole, nil
 	case cut, bare && v.Usage != "" && (spaced || v.Usage[0] != '['):
 		return Partial, nil
@@ -58,9 +58,9 @@ func (vs Verbs) Judge(ctx context.Context, line string, cut bool) (Verdict, erro
 	return Whole, nil
 }
 
-// ignoresClose tells whether the error of a missing argument would be lost unless the write returns it. Shells ignore
+// IgnoresClose tells whether the error of a missing argument would be lost unless the write returns it. Shells ignore
 // close(2), and the last close of a process that the daemon cannot see is not recognised.
-func ignoresClose(ctx context.Context) bool {
+func IgnoresClose(ctx context.Context) bool {
 	writer, _ := dc.PrincipalOf(ctx)
 	program, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", writer.PID))
 	return err != nil || slices.Contains([]string{"sh", "bash", "dash", "busybox", "zsh", "ksh"}, path.Base(program))
