@@ -116,6 +116,17 @@ if (rules := libc.syscall(444, struct.pack('Q', read_file), 8, 0)) >= 0:  # land
         assert libc.syscall(445, rules, 1, struct.pack('Qi', read_file, os.open(path, os.O_PATH)), 0) == 0
     assert libc.syscall(446, rules, 0) == 0
 same(cat(os.open(row, os.O_RDONLY)), b'value'); assert cat(os.open(scan, os.O_RDONLY)) == cat(held[1]) != b''`,
+		"watched": `
+import ctypes
+libc, close_write = ctypes.CDLL(None), 8
+for copies in False, True:
+    path = row + str(copies); put(path, b'old'); idle = os.open(path, os.O_RDONLY)
+    if copies: same(send(idle, 1), b'o'); put(path, b'unwatched')
+    events = libc.inotify_init1(os.O_NONBLOCK)
+    subprocess.run([sys.executable, '-Sc', f'import ctypes; ctypes.CDLL(None).inotify_add_watch({events}, '
+        f'{path.encode()}, {close_write})'], pass_fds=[events], check=True)
+    for value in b'first', b'the second':
+        put(path, value); assert os.read(events, 4096); same(cat(os.open(path, os.O_RDONLY)), value)`,
 		"shortened-after-fstat": `
 put(row, b'a long value'); fd = os.open(row, os.O_RDONLY); size = os.fstat(fd).st_size
 put(writers[1], b'short'); same(os.read(fd, size), b'a long value')  # Node's copyFile waits for that many bytes`,

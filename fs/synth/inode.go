@@ -108,7 +108,7 @@ func (k *kernelInode) open(h *fuse.InHeader, flags uint32, unsized, mayRefuse bo
 }
 
 // awaitReaders lets the readers that have just opened the inode finish, so that a writer in a thread can have it too.
-// inotify(7) on the file would miss a write through another.
+// The writer of a watched file gets no other.
 func (k *kernelInode) awaitReaders(ctx context.Context, thread uint32, truncates bool) {
 	recent := func(u *inodeUser) bool {
 		return (u.opener != thread || u.closed) && time.Since(u.openedAt) < readerWait

@@ -2,7 +2,6 @@ package synth
 
 import (
 	"context"
-	"fmt"
 	"os"
 	"runtime"
 	"strconv"
@@ -24,11 +23,8 @@ const (
 // seesSyscalls tells whether /proc/TID/syscall can be used. It needs the right to trace the thread. Before Linux 5.7
 // it takes a lock that execve(2) holds while it opens the program, which would deadlock.
 var seesSyscalls = sync.OnceValue(func() bool {
-	var major, minor int
-	release, _ := os.ReadFile("/proc/sys/kernel/osrelease")
-	_, _ = fmt.Sscanf(string(release), "%d.%d", &major, &minor)
 	self, _ := os.Readlink("/proc/self") // another number, if /proc is that of another pid namespace
-	return os.Geteuid() == 0 && self == strconv.Itoa(os.Getpid()) && (major > 5 || major == 5 && minor >= 7)
+	return os.Geteuid() == 0 && self == strconv.Itoa(os.Getpid()) && kernelFrom(5, 7)
 })
 
 // Opening returns the flags of open(2), if the caller is known to be in that call. A [Stater] can tell the permission

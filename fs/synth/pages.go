@@ -3,6 +3,7 @@ package synth
 import (
 	"context"
 	"maps"
+	"strings"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -52,11 +53,12 @@ func (s *Server) rememberFile(n Node, at place, a *fuse.Attr, h *fuse.InHeader) 
 	alone = alone || !anchors && s.repeated[h.Pid].key == key
 	id := s.rememberLocked(n, key, at, alone)
 	e := s.nodes[id]
-	e.anchored = e.anchored || anchors
+	e.ino, e.anchored = a.Ino, e.anchored || anchors
 	s.mu.Unlock()
+	s.watchers.noteLookup(h.Pid, a.Ino)
 	switch {
 	case e.inode.lookUp(h, told):
-	case e.inode.shareInstead() || s.needsUsualInode(id, h.Pid) || opensPath(h.Pid):
+	case e.inode.shareInstead() || s.needsUsualInode(id, h.Pid) || s.callNeedsUsualInode(id, callOf(h.Pid)):
 		if e.inode.answer(h, mayBeUnused, told) {
 			s.hideAnswer(id, &e.inode)
 		}
@@ -81,6 +83,24 @@ func (s *Server) needsUsualInode(id uint64, thread uint32) bool {
 	return s.nodes[id] != nil && s.nodes[id].anchored
 }
 
+// callNeedsUsualInode tells whether a call makes a rule of Landlock or a watch, or a write that a watch must hear of.
+func (s *Server) callNeedsUsualInode(id uint64, c systemCall) bool {
+	if flags, opens := parseOpening(strings.Join(c, " ")); opens {
+		return flags&unix.O_PATH != 0 || writes(flags) && s.isWatched(id)
+	}
+	return c.is(unix.SYS_INOTIFY_ADD_WATCH)
+}
+
+func (s *Server) isWatched(id uint64) bool {
+	var ino uint64
+	s.mu.Lock()
+	if e := s.nodes[id]; e != nil {
+		ino = e.ino
+	}
+	s.mu.Unlock()
+	return ino != 0 && s.watchers.watch(ino)
+}
+
 // admit adds the caller of an OPEN to the users of its inode. It returns nil if the open is to be repeated with an
 // inode of its own. The second try is always admitted, since a bind mount or /dev/fd/N leads to the same inode again.
 func (s *Server) admit(ctx context.Context, in *fuse.OpenIn, n Node) *inodeUser {
@@ -96,7 +116,7 @@ func (s *Server) admit(ctx context.Context, in *fuse.OpenIn, n Node) *inodeUser 
 		k.awaitReaders(ctx, in.Pid, in.Flags&unix.O_TRUNC != 0)
 	}
 	u := k.open(&in.InHeader, in.Flags, unsized, mayRefuse)
-	if u == nil && s.needsUsualInode(in.NodeId, in.Pid) {
+	if u == nil && (s.needsUsualInode(in.NodeId, in.Pid) || writes(in.Flags) && s.isWatched(in.NodeId)) {
 		return k.open(&in.InHeader, in.Flags, unsized, false)
 	}
 	if u == nil {

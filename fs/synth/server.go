@@ -55,6 +55,7 @@ type Server struct {
 	lastHandle uint64
 	completers completers
 	repeated   map[uint32]repeatedOpen // by thread
+	watchers   watchers
 	settling   []settling
 	unsettled  atomic.Int64 // len(settling), to skip mu
 
@@ -72,7 +73,8 @@ type entry struct {
 	isDir   bool
 
 	inode    kernelInode
-	anchored bool // see needsUsualInode
+	ino      uint64 // of a regular file, as of its last lookup
+	anchored bool   // see needsUsualInode
 
 	creator  uint32    // see expectCheck
 	creation *creation // if it was deferred, and has not succeeded; node is nil then

@@ -24,12 +24,15 @@ const (
 )
 
 // splicesDirectly tells whether the kernel is older than 6.5, in which splice(2) is like read(2) with direct I/O.
-var splicesDirectly = sync.OnceValue(func() bool {
+var splicesDirectly = sync.OnceValue(func() bool { return !kernelFrom(6, 5) })
+
+// kernelFrom tells whether Linux has at least that version.
+func kernelFrom(wantMajor, wantMinor int) bool {
 	var major, minor int
 	release, _ := os.ReadFile("/proc/sys/kernel/osrelease")
 	_, _ = fmt.Sscanf(string(release), "%d.%d", &major, &minor)
-	return major < 6 || major == 6 && minor < 5
-})
+	return major > wantMajor || major == wantMajor && minor >= wantMinor
+}
 
 // A systemCall has the words of /proc/TID/syscall: its number and its arguments.
 type systemCall []string

@@ -1,0 +1,80 @@
+package synth
+
+import (
+	"os"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/prometheus/procfs"
+	"golang.org/x/sys/unix"
+)
+
+// watchers knows which files inotify(7) watches. It hears only of writes through the inode that it was given, and FUSE
+// does not report it. So /proc is searched when a writer is about to get another inode. While that result is in use,
+// new watches are recognised by their lookups.
+type watchers struct {
+	searching sync.Mutex
+
+	mu    sync.Mutex
+	inos  map[uint64]bool // some are of other file systems
+	until time.Time
+}
+
+// The result of a search is used for a second, or for so many times as long as the search took.
+const watchersReuse = 20
+
+// watch tells whether the file with an inode number may be watched.
+func (w *watchers) watch(ino uint64) bool {
+	w.searching.Lock()
+	defer w.searching.Unlock()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if began := time.Now(); began.After(w.until) {
+		w.inos, w.until = map[uint64]bool{}, began.Add(time.Hour)
+		w.mu.Unlock()
+		found := watchedInodes()
+		w.mu.Lock()
+		for _, watched := range found {
+			w.inos[watched] = true
+		}
+		w.until = time.Now().Add(max(time.Second, watchersReuse*time.Since(began)))
+	}
+	return w.inos[ino]
+}
+
+// noteLookup comes before a thread's lookup of a file is answered.
+func (w *watchers) noteLookup(thread uint32, ino uint64) {
+	w.mu.Lock()
+	inUse := time.Now().Before(w.until)
+	w.mu.Unlock()
+	if inUse && callOf(thread).is(unix.SYS_INOTIFY_ADD_WATCH) {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.inos[ino] = true
+	}
+}
+
+// watchedInodes passes over processes that end meanwhile, or that the daemon may not inspect.
+func watchedInodes() (inos []uint64) {
+	processes, _ := procfs.AllProcs()
+	for _, process := range processes {
+		descriptors, _ := process.FileDescriptors()
+		for _, number := range descriptors {
+			fd := strconv.Itoa(int(number))
+			if target, _ := os.Readlink(procPath(uint32(process.PID), "fd/"+fd)); target != "anon_inode:inotify" {
+				continue
+			}
+			info, err := process.FDInfo(fd)
+			if err != nil {
+				continue
+			}
+			for _, watch := range info.InotifyInfos {
+				if ino, err := strconv.ParseUint(watch.Ino, 16, 64); err == nil {
+					inos = append(inos, ino)
+				}
+			}
+		}
+	}
+	return inos
+}
