@@ -41,8 +41,8 @@ type inode struct {
 	readers readers
 	pages   pagecache.File[*FS]
 
-	taking   sync.Mutex // held from the preparation of a write until it is buffered
-	doubting sync.Mutex // held by doubtPages, so that an older answer does not replace a newer one
+	taking   chan struct{} // held from the preparation of a write until it is buffered
+	doubting chan struct{} // held by doubtPages, so that an older answer does not replace a newer one
 
 	inodeClaims
 	inodeWriters
@@ -105,6 +105,7 @@ func (f *FS) acquire(c *file.Content) *inode {
 		n = &inode{fs: f, ino: c.Attr.Ino, turn: make(chan struct{}, 1)}
 		n.locking, n.owners = make(chan struct{}, 1), map[file.Lock]*handle{}
 		n.loading = make(chan struct{}, 1)
+		n.taking, n.doubting = make(chan struct{}, 1), make(chan struct{}, 1)
 		n.fresh, n.tracked = isFresh(c.Attr), c.Attr.Revision()
 		n.quotas = inodeQuotas{counted: c.Attr.Quotas, limits: c.Attr.Quotas, base: c.Attr.Allocated}
 		f.inodes[n.ino] = n

@@ -46,8 +46,8 @@ func (n *inode) writeFrom(
 		}
 		taken := false
 		err = n.underClaim(ctx, func(buffer uint64) error {
-			n.taking.Lock()
-			defer n.taking.Unlock()
+			n.taking <- struct{}{}
+			defer func() { <-n.taking }()
 			if at.pages {
 				at.version = n.attr().Version
 			}

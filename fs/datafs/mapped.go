@@ -67,8 +67,8 @@ func (n *inode) mergePages(ctx context.Context, p *connPages, off int64, data []
 // doubtPages is called when the file is a, and the last grant of file.ClaimBuffer may have ended without a recall.
 // Pages without twins must then not be written back over what others have changed since.
 func (n *inode) doubtPages(ctx context.Context, a file.Attr) error {
-	n.doubting.Lock()
-	defer n.doubting.Unlock()
+	n.doubting <- struct{}{}
+	defer func() { <-n.doubting }()
 	n.mu.Lock()
 	a = n.latestLocked(a)
 	own := n.order.sentCtime != 0 && a.Ctime == n.order.sentCtime // a commit whose answer was lost
