@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/host"
 	"missingos/fs/internal/mounts"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
@@ -155,7 +156,7 @@ func findMappingOf(ctx context.Context, pid int, selected func(*procfs.ProcMap) 
 
 // findAnyMapping is findMapping for all processes.
 func findAnyMapping(ctx context.Context, selected func(*procfs.ProcMap) bool) (*mapping, error) {
-	processes, err := procfs.AllProcs()
+	processes, err := host.Processes()
 	if err != nil {
 		return nil, err
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/host"
 	"missingos/fs/internal/selfcall"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -130,7 +131,7 @@ func (f *FS) serveCalls(ctx context.Context, t *mountThread, ready chan struct{}
 			return
 		case call := <-t.calls:
 			t.busy.Store(true)
-			fd, err := call.call.Open()
+			fd, err := host.Open(call.call)
 			t.busy.Store(false)
 			call.done <- err // before Linux 5.16, a close waits for the inode's lock, which the caller may hold
 			if err == nil {

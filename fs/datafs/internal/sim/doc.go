@@ -1,0 +1,7 @@
+// Package sim tests datafs without a kernel: three nodes run in one process and in virtual time, over the real client
+// and service (docs/testing.md#simulation-of-files). It has only tests.
+//
+// A seed chooses a plan (plan_test.go). Processes (process_test.go) make system calls on one file through a model of
+// Linux (kernel_test.go, pages_test.go), or a holder uses a disk's image (disk_test.go), while the network has faults
+// (network_test.go). The calls are recorded (history_test.go) and then checked (model_test.go, causes_test.go).
+package sim

@@ -1,0 +1,148 @@
+package sim
+
+import (
+	"context"
+	"path"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
+)
+
+type faultKind string
+
+const (
+	healthy      faultKind = ""
+	cut          faultKind = "cut"           // a node's calls fail, and its streams are silent
+	slowReturn   faultKind = "slow return"   // a cut, after which the node gets no claims for a while
+	noClaims     faultKind = "no claims"     // its requests for claims fail
+	silence      faultKind = "silence"       // only its streams are silent, so it loses its leases and claims
+	lostReplies  faultKind = "lost replies"  // its changes are applied and not answered; a cut may follow
+	lateRequests faultKind = "late requests" // its changes arrive seconds later; a cut may follow
+	newLeader    faultKind = "new leader"    // who knows of no claims
+)
+
+var faultKinds = []faultKind{cut, slowReturn, slowReturn, silence, lostReplies, lostReplies, lateRequests, newLeader}
+
+const maxLateness = 15 * time.Second
+
+var errNoAnswer = dc.Errorf(dc.Unavailable, "call", "", "no answer")
+
+// A link is the state of a node's calls to all nodes, itself included.
+type link struct {
+	mu    sync.Mutex
+	fault faultKind
+	until time.Time
+}
+
+func (l *link) state() (_ faultKind, left time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if left = time.Until(l.until); left < 0 {
+		return healthy, 0
+	}
+	return l.fault, left
+}
+
+// disturb causes faults on one node until ctx ends.
+func (w *world) disturb(ctx context.Context, d *dice, node dc.NodeID) {
+	impose := func(fault faultKind, length time.Duration) {
+		w.history.fault(length)
+		w.history.note(node.String(), "FAULT %s for %v", fault, length)
+		l := &w.links[node]
+		l.mu.Lock()
+		l.fault, l.until = fault, time.Now().Add(length)
+		l.mu.Unlock()
+		time.Sleep(length)
+	}
+	length := func() time.Duration { return d.upTo(pick(d, dc.OpTimeout/2, dc.OpTimeout, 3*dc.OpTimeout)) }
+	for len(w.plan.faults) > 0 && retry.Sleep(ctx, d.upTo(3*w.plan.pause)) {
+		switch fault := pick(d, w.plan.faults...); fault {
+		case newLeader:
+			w.cluster.Meta.Resign()
+			impose(fault, d.upTo(time.Second))
+			w.cluster.Meta.Lead()
+		case slowReturn:
+			impose(cut, length())
+			impose(noClaims, dc.OpTimeout+length())
+		case lostReplies, lateRequests:
+			if impose(fault, length()); d.oneIn(2) {
+				impose(cut, length())
+			}
+		default:
+			impose(fault, length())
+		}
+	}
+}
+
+// A line is a connection from a node, with that node's faults.
+type line struct {
+	grpc.ClientConnInterface
+	*world
+	from dc.NodeID
+}
+
+func (l line) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
+	l.delays.sleep(time.Millisecond)
+	defer l.delays.sleep(time.Millisecond)
+	name := path.Base(method)
+	changes := slices.Contains([]string{"Commit", "Append", "SetAttr", "Lock"}, name)
+	deliver := func(ctx context.Context, args, reply any) error {
+		err := l.ClientConnInterface.Invoke(ctx, method, args, reply, opts...)
+		if changes || name == "Claim" {
+			l.history.note(l.from.String(), "the leader answers %s: %v", name, err)
+		}
+		return err
+	}
+	unheard := func() proto.Message { return reply.(proto.Message).ProtoReflect().New().Interface() }
+	switch fault, _ := l.links[l.from].state(); {
+	case fault == cut, fault == noClaims && name == "Claim":
+	case fault == lostReplies && changes:
+		_ = deliver(ctx, args, unheard())
+	case fault == lateRequests && changes:
+		args, reply, lateness := proto.Clone(args.(proto.Message)), unheard(), l.delays.upTo(maxLateness)
+		l.history.fault(lateness)
+		l.late.Go(func() {
+			time.Sleep(lateness)
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), dc.OpTimeout)
+			defer cancel()
+			_ = deliver(ctx, args, reply)
+		})
+	default:
+		return deliver(ctx, args, reply)
+	}
+	retry.Sleep(ctx, l.delays.upTo(2*time.Second))
+	return errNoAnswer
+}
+
+func (l line) NewStream(
+	ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
+	if fault, _ := l.links[l.from].state(); fault == cut {
+		retry.Sleep(ctx, l.delays.upTo(time.Second))
+		return nil, errNoAnswer
+	}
+	s, err := l.ClientConnInterface.NewStream(ctx, desc, method, opts...)
+	return stream{s, l}, err
+}
+
+type stream struct {
+	grpc.ClientStream
+	line line
+}
+
+func (s stream) RecvMsg(m any) error {
+	err := s.ClientStream.RecvMsg(m)
+	s.line.delays.sleep(time.Millisecond)
+	if fault, left := s.line.links[s.line.from].state(); fault == cut || fault == silence {
+		if !retry.Sleep(s.Context(), left) {
+			return errNoAnswer
+		}
+	}
+	return err
+}

@@ -1,0 +1,82 @@
+package sim
+
+import (
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"runtime"
+	"runtime/debug"
+	"strconv"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	gateSeeds   = 1000
+	maxFailures = 20
+)
+
+func TestRandomCallsUnderFaults(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // in virtual time, two goroutines are rarely ready at once
+	defer debug.SetGCPercent(debug.SetGCPercent(800))
+	if unix.Access("/dev/shm", unix.W_OK) == nil { // the block stores sync their files
+		t.Setenv("TMPDIR", "/dev/shm")
+	}
+	failures, failFast := 0, flag.Lookup("test.failfast").Value.String() == "true"
+	try := func(seed uint64) {
+		if !t.Run(fmt.Sprint(seed), func(t *testing.T) { synctest.Test(t, func(t *testing.T) { run(t, seed) }) }) {
+			if failures++; failures == maxFailures || failFast {
+				t.FailNow()
+			}
+		}
+	}
+	if text := os.Getenv("DC_SIM_SEED"); text != "" {
+		seed, err := strconv.ParseUint(text, 10, 64)
+		if err != nil {
+			t.Fatal(err)
+		}
+		try(seed)
+	} else if length := searchTime(t); length > 0 {
+		for began := time.Now(); time.Since(began) < length; {
+			try(uint64(rand.Uint32()))
+		}
+	} else {
+		for seed := range uint64(gateSeeds) {
+			try(seed)
+		}
+	}
+}
+
+// searchTime tells for how long new seeds are to be tried.
+func searchTime(t *testing.T) time.Duration {
+	if text := os.Getenv("DC_SIM_TIME"); text != "" {
+		length, err := time.ParseDuration(text)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return length
+	} else if os.Getenv("DC_LONG") != "" {
+		return 2 * time.Minute
+	}
+	return 0
+}
+
+func run(t *testing.T, seed uint64) {
+	t.Cleanup(func() { time.Sleep(time.Minute) }) // the clock stops with the test, and the network may still be waiting
+	d := newDice(seed)
+	w := newWorld(t, d)
+	var err error
+	if w.plan.disk {
+		err = w.useDisk(d)
+	} else {
+		w.useFile(d)
+		err = check(w.history, w.plan)
+	}
+	if err != nil {
+		t.Errorf("%v\n\nplan: %+v\n%vrepeat it with DC_SIM_SEED=%d and -count 20", err, w.plan, w.history, seed)
+	}
+}
