@@ -2,8 +2,11 @@ package datafs
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"math/rand/v2"
 	"os"
+	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -12,137 +15,245 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"github.com/prometheus/procfs"
 
+	"missingos/fs/datafs/internal/dbindex"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
 )
 
-// SQLite in WAL mode and LMDB coordinate their processes through a mapped file. Each process holds a shared fcntl lock
-// on one byte of it, the presence lock. The first takes that lock exclusively, rebuilds the content, and shares it.
-// The others trust what they find in their mapping, which is right only on the connection of the first. So all others
-// are refused the lock (docs/design/mount.md#shared-memory).
+// SQLite in WAL mode and LMDB coordinate their processes through a mapped file, the index. Each process holds a shared
+// fcntl lock on one byte of it, the presence lock. The first takes that lock exclusively, rebuilds the index, and
+// shares the lock. A connection is a member of the database while one of its processes has the shared lock. This file
+// begins and ends that, and databases_turns.go has the members take turns (docs/design/mount.md#databases).
 const (
-	sqlitePresenceByte = 128 // of NAME-shm
-	lmdbPresenceByte   = 0   // of lock.mdb, or of NAME-lock
-	lmdbLeastBytes     = 192 // of that file, which tells it from other files named NAME-lock
+	// The daemon's own locks on an index. A member holds the byte of its tag, or all of them if it cannot take turns.
+	turnByte        = 1 << 62
+	firstMemberByte = turnByte + 2 // not next to turnByte, or the two locks would be joined
+	lastMemberByte  = firstMemberByte + dbindex.Tags - 1
 
-	// databaseWait is how long SQLite waits for the users elsewhere to close a database, so that short uses take turns.
+	// databaseWait is how long a process waits for users that cannot take turns to close the database.
 	databaseWait = 2 * time.Second
 )
 
-// presence is what the lock table does not say of a file's presence locks. It is under inode.locking.
-type presence struct {
-	rebuiltBy *FS             // the connection that has had the exclusive one last
-	joining   map[uint64]bool // owners whose shared one has not been checked yet
-}
+func engineOf(l file.Lock) dbindex.Engine { return dbindex.Engine(l.Start) }
 
 // mayBePresence tells whether l is on the byte of a presence lock, and on no other.
 func mayBePresence(l file.Lock) bool {
-	return !l.Flock && l.Start == l.End && (l.Start == sqlitePresenceByte || l.Start == lmdbPresenceByte)
+	return !l.Flock && l.Start == l.End && (engineOf(l) == dbindex.SQLite || engineOf(l) == dbindex.LMDB)
+}
+
+// member gives the connection's part in the database of an index, or nil. It ends with the node's locks.
+func (f *FS) member(ino file.Ino) *member {
+	stored, _ := f.members.Load(ino)
+	if m, ok := stored.(*member); ok && f.cfg.Service.Holds(m.lock(firstMemberByte, lastMemberByte)) {
+		return m
+	}
+	return nil
 }
 
 // testLock is [Locker.Conflict] for F_GETLK, with which SQLite asks whether it is the first. That is the only call
 // whose error it reports. It takes any failure of F_SETLK for a lock that is busy, and tries again for ten seconds.
 func (f *FS) testLock(ctx context.Context, in *fuse.LkIn) (file.Lock, bool, error) {
-	l, h := lockOf(in), f.handle(in.Fh)
-	if h == nil || !mayBePresence(l) || l.Start != sqlitePresenceByte {
-		return f.cfg.Service.Conflict(ctx, l)
+	l, h := f.lockOf(in), f.handle(in.Fh)
+	held, found, err := f.cfg.Service.Conflict(ctx, l)
+	if err != nil || h == nil || !mayBePresence(l) || engineOf(l) != dbindex.SQLite {
+		return held, found, err
 	}
-	h.triedFirst.Store(true)
-	pause := retry.Backoff{First: 5 * time.Millisecond, Max: 100 * time.Millisecond}
-	for began := time.Now(); ; {
-		held, found, err := f.cfg.Service.Conflict(ctx, l)
-		if err != nil || !found || h.hasNeighbour(l) {
-			return held, found, err
-		}
-		name, is := h.inode.databaseName(in.Pid, l)
-		if !is {
-			return held, found, nil
-		}
-		if time.Since(began) > databaseWait || !pause.Wait(ctx) {
-			return held, false, h.refuseDatabase(name)
-		}
+	if h.triedFirst.Store(true); !found {
+		return held, false, nil
 	}
+	l.PID = in.Pid
+	if err := h.awaitMembers(ctx, l); err != nil {
+		return held, false, err
+	}
+	return f.cfg.Service.Conflict(ctx, l)
 }
 
-// beginPresence comes before a lock is asked for, of whose bytes its owner holds none. If it works, the caller calls
-// checkPresence after the grant, and end when it has kept the lock or given it back.
-func (h *handle) beginPresence(ctx context.Context, thread uint32, l file.Lock) (end func(), _ error) {
-	n := h.inode
-	if mayBePresence(l) && l.Exclusive {
+// beforePresence comes before a lock is asked for. had says that its owner holds some of its bytes.
+func (h *handle) beforePresence(ctx context.Context, l file.Lock, had bool) error {
+	switch {
+	case !mayBePresence(l):
+		return nil
+	case l.Exclusive:
 		h.triedFirst.Store(true)
+		return nil
+	case had:
+		return h.join(ctx, l, true)
 	}
-	if !mayBePresence(l) || l.Exclusive {
-		return func() {}, nil
-	}
-	// A lock that is granted and given back would keep another process from being the first.
-	if err := h.checkPresence(ctx, thread, l); err != nil {
-		return nil, err
-	}
-	n.withPresence(func(p *presence) {
-		if p.joining == nil {
-			p.joining = map[uint64]bool{}
-		}
-		p.joining[l.Owner] = true
-	})
-	return func() { n.withPresence(func(p *presence) { delete(p.joining, l.Owner) }) }, nil
+	return h.awaitMembers(ctx, l) // a lock that is granted and given back would keep another from being the first
 }
 
-// checkPresence refuses a shared presence lock unless the file's content was built on h's connection.
-func (h *handle) checkPresence(ctx context.Context, thread uint32, l file.Lock) error {
-	n := h.inode
-	if !mayBePresence(l) {
-		return nil
+// awaitMembers refuses a database whose present users cannot take turns with h's connection.
+func (h *handle) awaitMembers(ctx context.Context, l file.Lock) error {
+	f := h.view
+	m, err := h.candidate(ctx, l)
+	if m == nil {
+		return err
 	}
-	if l.Exclusive {
-		n.withPresence(func(p *presence) { p.rebuiltBy = h.view })
-		return nil
-	}
-	// Both databases try to be the first before they join. That call may have gone to an earlier daemon.
-	if !h.triedFirst.Load() && !h.isInherited() || h.hasNeighbour(l) {
-		return nil
-	}
-	name, is := n.databaseName(thread, l)
-	if !is {
-		return nil
-	}
-	// The process that kept the caller from being the first may have been a neighbour that has just left.
-	ours := false
-	n.withPresence(func(p *presence) { ours = p.rebuiltBy == h.view })
-	if ours {
-		l.Exclusive = true
-		if held, found, err := h.view.cfg.Service.Conflict(ctx, l); err != nil || !found || held.PID != 0 {
+	l.Exclusive = true
+	pause := retry.Backoff{First: 5 * time.Millisecond, Max: 100 * time.Millisecond}
+	for began := time.Now(); f.member(l.Ino) == nil; {
+		late := time.Since(began) > databaseWait
+		if user, found, err := f.cfg.Service.Conflict(ctx, l); err != nil || !found || user.Exclusive {
 			return err
 		}
+		other, found, err := f.cfg.Service.Conflict(ctx, m.lock(firstMemberByte, lastMemberByte))
+		if err != nil || found && other.Start == other.End && !m.alone && f.cfg.Formats.Check(dc.Format015) == nil {
+			return err
+		}
+		if late || found && m.engine == dbindex.LMDB || !pause.Wait(ctx) {
+			return h.refuseDatabase(m)
+		}
 	}
-	return h.refuseDatabase(name)
+	return nil
 }
 
-func (n *inode) withPresence(use func(*presence)) {
+// candidate prepares a member if l is a presence lock, and h's connection is none yet. Otherwise it gives nil.
+func (h *handle) candidate(ctx context.Context, l file.Lock) (*member, error) {
+	// Both engines try to be the first before they join. That call may have gone to an earlier daemon.
+	if !h.triedFirst.Load() && !h.isInherited() || h.view.member(l.Ino) != nil {
+		return nil, nil
+	}
+	name, is := h.inode.databaseName(l.PID, l)
+	if !is {
+		return nil, nil
+	}
+	header, err := h.inode.readHeader(ctx, 0)
+	if err != nil || engineOf(l) == dbindex.LMDB && !header.Is(dbindex.LMDB) {
+		return nil, err
+	}
+	m := h.newMember(savedMember{Engine: uint64(engineOf(l)), Owner: rand.Uint64(), Name: []byte(name)})
+	m.alone = !header.Movable() || !h.view.reachesPages()
+	return m, nil
+}
+
+// join makes h's connection a member, if l, which h holds, is a presence lock. first says that the index was built on
+// this connection.
+func (h *handle) join(ctx context.Context, l file.Lock, first bool) error {
+	f, n := h.view, h.inode
 	n.locking <- struct{}{}
 	defer func() { <-n.locking }()
-	use(&n.presence)
+	if m := f.member(n.ino); m != nil && h.writable && m.onlyReads.Load() {
+		return m.endTurn(ctx) // which began without clearing the mark
+	}
+	m, err := h.candidate(ctx, l)
+	if m == nil || !f.cfg.Service.Holds(l) {
+		return err
+	}
+	if first {
+		if err = m.register(ctx, 0); err == nil {
+			err = m.beginFirstTurn(ctx, h)
+		}
+	} else if err = m.checkRelease(ctx, l); err == nil {
+		if err = m.register(ctx, rand.N[dbindex.Tag](dbindex.Tags)); err == nil && f.reachesPages() {
+			err = n.dropPages(ctx, h.pages)
+		}
+	}
+	if err == nil {
+		f.members.Store(n.ino, m)
+		return nil
+	}
+	_ = f.cfg.Service.Unlock(ctx, n.allOf(m.owner, false)) // it fails only for a part of a range
+	if errors.Is(err, dc.Again) {
+		return h.refuseDatabase(m)
+	}
+	return err
 }
 
-// hasNeighbour tells whether another owner on h's connection holds the presence lock l, and was allowed to.
-func (h *handle) hasNeighbour(l file.Lock) (found bool) {
-	h.inode.withPresence(func(p *presence) {
-		for theirs, through := range h.inode.owners {
-			theirs.Start, theirs.End = l.Start, l.End
-			if through.view == h.view && !theirs.Flock && theirs.Owner != l.Owner && !p.joining[theirs.Owner] {
-				found = found || h.view.cfg.Service.Holds(theirs)
+// checkRelease returns dc.Again if the database has users elsewhere, and some node may run, or return to, release 0.14.
+func (m *member) checkRelease(ctx context.Context, presence file.Lock) error {
+	cfg := &m.view.cfg
+	if cfg.Formats.Check(dc.Format015) == nil {
+		return nil
+	}
+	presence.Exclusive = true
+	for _, l := range []file.Lock{presence, m.lock(firstMemberByte, lastMemberByte)} {
+		if held, found, err := cfg.Service.Conflict(ctx, l); err != nil {
+			return err
+		} else if found && held.PID == 0 {
+			return dc.Again
+		}
+	}
+	return nil
+}
+
+// register takes the member's lock. For LMDB it finds a free tag, and begins with from.
+func (m *member) register(ctx context.Context, from dbindex.Tag) (err error) {
+	locks := m.view.cfg.Service
+	if m.alone {
+		return locks.Lock(ctx, m.lock(firstMemberByte, lastMemberByte), false)
+	}
+	if m.engine == dbindex.SQLite {
+		l := m.lock(firstMemberByte, firstMemberByte)
+		l.Exclusive = false
+		return locks.Lock(ctx, l, false)
+	}
+	for i := range dbindex.Tag(dbindex.Tags) {
+		m.tag = (from + i) % dbindex.Tags
+		at := firstMemberByte + uint64(m.tag)
+		if err = locks.Lock(ctx, m.lock(at, at), false); !errors.Is(err, dc.Again) {
+			break
+		}
+	}
+	return err
+}
+
+func (h *handle) refuseDatabase(m *member) error {
+	why := "this build of LMDB, or a daemon that is not root, cannot share it; run its users in one task"
+	if h.view.cfg.Formats.Check(dc.Format015) != nil {
+		why = "sharing it needs release 0.15 on all nodes; finish the upgrade"
+	}
+	return h.refuseSharing(dc.Errorf(dc.Busy, "lock", m.name,
+		"the database is open in another task, on the host or on another node, and %s", why))
+}
+
+// lockWanted hears that somebody has asked about a lock of this node, held through h or by a member. It does not block.
+func (n *inode) lockWanted(held file.Lock, h *handle) {
+	if held.Start == turnByte {
+		for _, p := range n.pages.Conns() {
+			if m := p.Key.member(n.ino); m != nil && m.owner == held.Owner {
+				m.recall()
 			}
 		}
-	})
-	return found
+	}
+	// A read lock of SQLite may have been joined to its presence lock.
+	if held.Start = held.End; h != nil && !held.Exclusive && mayBePresence(held) && h.noMember.Swap(false) {
+		n.fs.blocks.background(func(context.Context) {
+			h.noMember.Store(h.asOpener(func(ctx context.Context) error { return h.join(ctx, held, true) }) != nil)
+		})
+	}
+}
+
+// leaveDatabase comes before an owner gives up the bytes of l, which it has locked through h. The membership ends with
+// the connection's last presence lock. The caller has n.locking.
+func (h *handle) leaveDatabase(ctx context.Context, l file.Lock) (err error) {
+	f, n := h.view, h.inode
+	stored, _ := f.members.Load(n.ino)
+	m, ok := stored.(*member)
+	if !ok || l.Flock {
+		return nil
+	}
+	for theirs, through := range n.owners {
+		theirs.Start, theirs.End = uint64(m.engine), uint64(m.engine)
+		leaves := theirs.SameHolder(l) && theirs.Overlaps(l)
+		if through.view == f && !theirs.Flock && !leaves && f.cfg.Service.Holds(theirs) {
+			return nil
+		}
+	}
+	if had := m.stop(); f.member(n.ino) == m {
+		err = m.publish(ctx, h, had) // the kernel has written the pages back for the close
+	}
+	f.members.Delete(n.ino)
+	_ = f.cfg.Service.Unlock(ctx, n.allOf(m.owner, false)) // it fails only for a part of a range
+	return err
 }
 
 // databaseName tells whether l is a presence lock, by the name under which a thread has the file open. If the thread
 // cannot be inspected, the byte and the size have to do.
 func (n *inode) databaseName(thread uint32, l file.Lock) (name string, is bool) {
 	suffixes, plausible := []string{"-shm"}, true
-	if l.Start == lmdbPresenceByte {
-		suffixes, plausible = []string{"/lock.mdb"}, n.attr().Size >= lmdbLeastBytes
+	if engineOf(l) == dbindex.LMDB {
+		suffixes, plausible = []string{"/lock.mdb"}, n.attr().Size >= dbindex.HeaderBytes
 		if plausible {
 			suffixes = append(suffixes, "-lock")
 		}
@@ -169,29 +280,46 @@ func (n *inode) databaseName(thread uint32, l file.Lock) (name string, is bool) 
 	return "", false
 }
 
-func (h *handle) refuseDatabase(name string) error {
-	return h.refuseSharing(dc.Errorf(dc.Busy, "lock", name,
-		"the database is open in another task, on the host or on another node, which share no mapped memory with "+
-			"this process; SQLite in WAL mode and LMDB need that, so run their users in one task, "+
-			"or use PRAGMA journal_mode=DELETE"))
+// readHeader reads a file's present bytes at off. Those beyond its end are zeros.
+func (n *inode) readHeader(ctx context.Context, off int64) (header dbindex.Header, err error) {
+	if err = n.refresh(ctx); err == nil {
+		_, err = n.read(ctx, off, header[:])
+	}
+	return header, err
 }
 
-// leaveDatabase comes before an owner gives up all its locks, which it has taken through h. The next user of a database
-// rebuilds the mapped file from the others, and SQLite closes its log only afterwards. So what the same task has
-// written in that directory is published first.
-func (h *handle) leaveDatabase(ctx context.Context, all file.Lock) {
-	holds := func(at uint64) bool {
-		all.Start, all.End = at, at
-		return h.view.cfg.Service.Holds(all)
+// lastCommit reads the number of LMDB's last commit from its data file.
+func (m *member) lastCommit(ctx context.Context) (last uint64, _ error) {
+	f := m.view
+	name, found := strings.CutSuffix(path.Base(m.name), "-lock")
+	if !found {
+		name = "data.mdb"
 	}
-	if all.Flock || !h.pages.Follows() || !holds(sqlitePresenceByte) && !holds(lmdbPresenceByte) || holds(file.LockEnd) {
-		return
+	a, err := f.cfg.Service.Lookup(ctx, m.index.attr().Parent, name)
+	if err != nil {
+		return 0, err
 	}
-	dir, byTask := h.inode.attr().Parent, func(w writer) bool { return w.task == h.task }
-	// After a failure, commits that were not synced may be missing, as after a crash.
-	_ = h.view.flushWhere(ctx, func(n *inode) bool {
-		n.mu.Lock()
-		defer n.mu.Unlock()
-		return n != h.inode && n.last.Parent == dir && slices.ContainsFunc(n.writers, byTask)
-	})
+	c, err := f.cfg.Service.Open(ctx, a.Ino, fuse.R_OK)
+	if err != nil {
+		return 0, err
+	}
+	defer f.cfg.Service.Closed(a.Ino)
+	data, off := f.acquire(&c), int64(0)
+	defer f.release(data)
+	for range 2 {
+		page, err := data.readHeader(ctx, off)
+		if err != nil {
+			return 0, err
+		}
+		commit, second, ok := page.Meta()
+		if !ok {
+			return 0, m.cannotRepair()
+		}
+		last, off = max(last, commit), second
+	}
+	return last, nil
+}
+
+func (m *member) cannotRepair() error {
+	return dc.Errorf(dc.Stale, "mmap", m.name, "a user of the database has died elsewhere; restart all its users")
 }

@@ -50,14 +50,18 @@ func mountOf(t *testing.T, service datafs.Service, n dc.NodeID) string {
 }
 
 // mountRoom is mountOf, and gives the room too.
-func mountRoom(t *testing.T, service datafs.Service, n dc.NodeID) (string, *datafs.FS) {
+func mountRoom(t *testing.T, service datafs.Service, n dc.NodeID, opts ...func(*datafs.Config)) (string, *datafs.FS) {
 	t.Helper()
 	if _, err := os.Stat("/dev/fuse"); err != nil {
 		t.Skip("no FUSE here")
 	}
 	door := synth.NewDoor(n, nil)
 	dir := t.TempDir()
-	data := datafs.New(datafs.Config{Service: service, Path: filepath.Join(dir, "dc", "data"), Door: door, Node: n})
+	cfg := datafs.Config{Service: service, Path: filepath.Join(dir, "dc", "data"), Door: door, Node: n}
+	for _, set := range opts {
+		set(&cfg)
+	}
+	data := datafs.New(cfg)
 	if err := os.Chmod(filepath.Dir(dir), 0o755); err != nil { // so that tests can be other users
 		t.Fatal(err)
 	}

@@ -32,8 +32,8 @@
 // nodes, and have the kernel drop its pages when another node changes a file. Of a mapped page only the bytes that
 // were stored are written back (mapped.go).
 //
-// Each connection has its own pages, and internal/pagecache decides when they go (pages.go). Programs that need shared
-// memory are refused on all connections but one (mappers.go, databases.go).
+// Each connection has its own pages, and internal/pagecache decides when they go (pages.go). Connections take turns
+// at the memory that SQLite and LMDB share (databases.go).
 //
 // The leaders judge changes by the policy. What this node answers from memory it judges itself, with their help
 // (permit.go). A request on a handle acts as the handle's opener.

@@ -118,6 +118,7 @@ func access(flags uint32) uint32 {
 // and those of tasks, unless they are cached ones (cached.go).
 func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
 	if f.pages.is(in.Pid) {
+		f.member(file.Ino(in.NodeId)).beforeDrop()
 		*out = fuse.OpenOut{OpenFlags: fuse.FOPEN_NOFLUSH} // it needs no handle
 		return fuse.OK
 	}

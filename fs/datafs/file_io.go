@@ -18,6 +18,9 @@ func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.Rea
 	if h == nil {
 		return nil, st
 	}
+	if st := h.awaitTurn(cancel, in); !st.Ok() {
+		return nil, st
+	}
 	ctx, stop, err := f.beginOn(h.by, cancel, &in.InHeader)
 	defer stop()
 	if err != nil {

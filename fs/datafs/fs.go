@@ -93,6 +93,7 @@ type FS struct {
 	binding atomic.Pointer[chan struct{}] // see awaitTasks
 
 	staleMappers staleMappers
+	members      sync.Map // the *member of each database, by the file.Ino of its index
 }
 
 // shared is what all connections of a node have in common.

@@ -16,7 +16,7 @@ type lockLister interface {
 }
 
 // WantedLock translates a request for a lock.
-func (f *FS) WantedLock(in *fuse.LkIn) synth.ClusterLock { return clusterLock(lockOf(in)) }
+func (f *FS) WantedLock(in *fuse.LkIn) synth.ClusterLock { return clusterLock(f.lockOf(in)) }
 
 // OpenFiles lists this connection's handles of files that have been locked. It does not block.
 func (f *FS) OpenFiles() (files []synth.OpenFile) {

@@ -52,15 +52,13 @@ type inode struct {
 	// noCapabilities and noSetID are privilegeChanges+1 as of when the file was last found without those.
 	privilegeChanges, noCapabilities, noSetID atomic.Uint64
 
-	lastMapper atomic.Int64          // see findMapper
-	tree       atomic.Uint64         // see Writeback.ExpectWrite
-	locked     atomic.Bool           // a lock has been asked for
-	locking    chan struct{}         // holds a token while somebody uses owners
-	owners     map[file.Lock]*handle // through which each owner (see allOf) locked last
-	presence   presence
-	times      *lastTimes // to be set with the last commit; of who has the turn
-	syncing    bool       // who has the turn publishes for an fsync
-	streaming  bool       // who has the turn publishes only because the buffer fills
+	tree      atomic.Uint64         // see Writeback.ExpectWrite
+	locked    atomic.Bool           // a lock has been asked for
+	locking   chan struct{}         // holds a token while somebody uses owners
+	owners    map[file.Lock]*handle // through which each owner (see allOf) locked last
+	times     *lastTimes            // to be set with the last commit; of who has the turn
+	syncing   bool                  // who has the turn publishes for an fsync
+	streaming bool                  // who has the turn publishes only because the buffer fills
 
 	mu       sync.Mutex
 	last     file.Attr     // of the highest version heard of

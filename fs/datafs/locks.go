@@ -15,10 +15,12 @@ import (
 
 // lockOf is the lock that a request is about. A flock is owned by its handle. The kernel's number for the open file would not do: it is made of an address,
 // which another open file may have before this one's release has been heard of.
-func lockOf(in *fuse.LkIn) file.Lock {
+func (f *FS) lockOf(in *fuse.LkIn) file.Lock {
 	l := file.Lock{Ino: file.Ino(in.NodeId), Owner: in.Owner, Start: in.Lk.Start, End: in.Lk.End, Exclusive: in.Lk.Typ == unix.F_WRLCK, PID: in.Lk.Pid}
 	if in.LkFlags&fuse.LK_FLOCK != 0 {
 		l.Flock, l.Owner = true, in.Fh
+	} else if m := f.member(l.Ino); m != nil && l.Start == l.End {
+		l.Start, l.End = m.tag.Byte(l.Start), m.tag.Byte(l.End)
 	}
 	return l
 }
@@ -61,13 +63,16 @@ func (f *FS) setLock(cancel <-chan struct{}, in *fuse.LkIn, wait bool) fuse.Stat
 		return st
 	}
 	f.recent.drop(in.Pid)
-	l, unlock := lockOf(in), in.Lk.Typ == unix.F_UNLCK
+	l, unlock := f.lockOf(in), in.Lk.Typ == unix.F_UNLCK
 	ctx, stop := f.finishing(h.by, &in.InHeader) // not interruptible: it may publish
 	defer stop()
 	var err error
 	// All but an exclusive range may let others in where the owner has written: a flock is given up on the way to another.
 	holds := f.cfg.Service.Holds(l)
 	if holds && (l.Flock || !l.Exclusive) {
+		if err := h.releaseStores(ctx, in.Pid, l); err != nil {
+			return f.status(ctx, err)
+		}
 		if err = h.inode.handOver(ctx); errors.Is(err, dc.NoSpace) && h.inode.dropRefused(ctx, err) {
 			err = nil
 		}
@@ -81,9 +86,21 @@ func (f *FS) setLock(cancel <-chan struct{}, in *fuse.LkIn, wait bool) fuse.Stat
 		h.noteOutcome(l, wait, st)
 		return st
 	case unlock && holds: // also through a stale handle, or all nodes would wait for its close
-		err = cmp.Or(err, f.cfg.Service.Unlock(ctx, l))
+		err = cmp.Or(err, h.unlock(ctx, l))
 	}
 	return f.status(ctx, err)
+}
+
+// unlock gives up the bytes of l.
+func (h *handle) unlock(ctx context.Context, l file.Lock) (err error) {
+	n := h.inode
+	if m := h.view.member(n.ino); m != nil && l.Start <= uint64(m.engine) && uint64(m.engine) <= l.End {
+		_ = n.dropPages(ctx, h.pages) // as a close would; neither engine unlocks before it has unmapped
+		n.locking <- struct{}{}
+		defer func() { <-n.locking }()
+		err = h.leaveDatabase(ctx, l)
+	}
+	return cmp.Or(err, h.view.cfg.Service.Unlock(ctx, l))
 }
 
 // lock takes a lock, and sees to it that its holder reads what the last one wrote.
@@ -100,7 +117,7 @@ func (f *FS) lock(cancel <-chan struct{}, in *fuse.LkIn, h *handle, wait bool) f
 	if err := h.tieForLock(in.Pid); err != nil {
 		return f.status(ctx, err)
 	}
-	l, n := lockOf(in), h.inode
+	l, n := f.lockOf(in), h.inode
 	if err := cmp.Or(f.checkFormerHolders(ctx, n.ino), h.checkAfterFailedTry(l, wait)); err != nil {
 		return f.status(ctx, err)
 	}
@@ -111,12 +128,8 @@ func (f *FS) lock(cancel <-chan struct{}, in *fuse.LkIn, h *handle, wait bool) f
 	n.setOwner(n.allOf(l.Owner, l.Flock), h)
 	<-n.locking
 	had := f.cfg.Service.Holds(l)
-	if !had {
-		end, err := h.beginPresence(ctx, in.Pid, l)
-		if err != nil {
-			return f.status(ctx, err)
-		}
-		defer end()
+	if err := h.beforePresence(ctx, l, had); err != nil {
+		return f.status(ctx, err)
 	}
 	if err := f.cfg.Service.Lock(ctx, l, wait); err != nil {
 		return f.status(ctx, err)
@@ -124,17 +137,17 @@ func (f *FS) lock(cancel <-chan struct{}, in *fuse.LkIn, h *handle, wait bool) f
 	ctx, stop = f.finishing(h.by, &in.InHeader) // it is held now, whatever signal comes
 	defer stop()
 	err = n.refresh(ctx)
-	if err == nil && !had {
-		err = h.checkPresence(ctx, in.Pid, l)
+	if err == nil && !had && !l.Exclusive && mayBePresence(l) {
+		err = h.join(ctx, l, false)
 	}
 	if err == nil {
-		err = h.pagesAfterLock(ctx, in.Pid)
+		err = h.pagesAfterLock(ctx)
 	}
 	if err == nil {
 		_, err = h.guard(ctx)
 	}
 	if err != nil && !had {
-		_ = f.cfg.Service.Unlock(ctx, l) // failing that, it goes when the file is closed
+		_ = h.unlock(ctx, l) // failing that, it goes when the file is closed
 	}
 	return f.status(ctx, err)
 }
@@ -187,11 +200,12 @@ func (n *inode) unlockHandle(ctx context.Context, h *handle) (err error) {
 // work. The caller has n.locking.
 func (n *inode) unlockOwner(ctx context.Context, all file.Lock) error {
 	defer n.setOwner(all, nil)
+	var unpublished error
 	if h := n.owners[all]; h != nil {
-		h.leaveDatabase(ctx, all)
+		unpublished = h.leaveDatabase(ctx, all)
 	}
 	if !n.fs.cfg.Service.Holds(all) {
-		return nil
+		return unpublished
 	}
 	err := n.handOver(ctx)
 	if err != nil {
@@ -201,7 +215,7 @@ func (n *inode) unlockOwner(ctx context.Context, all file.Lock) error {
 		n.turn <- struct{}{} // nor by somebody who is at it, and done within dc.OpTimeout
 		n.end()
 	}
-	return cmp.Or(err, n.fs.cfg.Service.Unlock(ctx, all))
+	return cmp.Or(err, n.fs.cfg.Service.Unlock(ctx, all), unpublished)
 }
 
 // guard says dc.Stale if locks of the file were lost while h was open. Otherwise it gives the ctx for changes through h.

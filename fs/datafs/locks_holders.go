@@ -31,6 +31,10 @@ type handleLocks struct {
 	failedTry  atomic.Bool  // see noteOutcome
 	triedFirst atomic.Bool  // it has tested or tried an exclusive presence lock
 	unmapped   atomic.Bool  // it has lost its locks, and nobody had the file mapped afterwards
+	noMember   atomic.Bool  // it has locks from a daemon that saved no member, as that of 0.14 never does
+	clashed    atomic.Bool  // see refuseStores
+
+	notMapping atomic.Pointer[addressSpace] // see releaseStores
 }
 
 // holderEnding tells whether the holder of a lock has ended, or may be about to release it. It does not block.
@@ -42,6 +46,7 @@ func (f *FS) holderEnding(held file.Lock, waited time.Duration) bool {
 	n.mu.Lock()
 	h := n.owners[n.allOf(held.Owner, held.Flock)]
 	n.mu.Unlock()
+	n.lockWanted(held, h)
 	switch {
 	case h == nil:
 		return false

@@ -1,9 +1,9 @@
 package datafs
 
 import (
-	"cmp"
 	"context"
 	"os"
+	"slices"
 
 	"missingos/fs/datafs/internal/twins"
 	"missingos/srv/dc"
@@ -21,22 +21,29 @@ func (h *handle) writeBack(ctx context.Context, off int64, data []byte) error {
 				return nil, err
 			}
 		}
-		merged, conflict, err = n.mergePages(ctx, p, off, data)
+		merged, conflict, err = h.mergePages(ctx, off, data)
+		p.Stored()
 		return merged, err
 	})
 	if err != nil {
 		return err
 	}
+	p.Stored() // again, for the pages that were read meanwhile
 	p.Twins.Wrote(off, data, true, p.NeedsTwins())
 	n.catchUpLater(n.pages.Outdated(p)...)
-	// A mapping of pages that the kernel already had is first heard of here.
-	return cmp.Or(conflict, h.takeMapping(ctx, n.ino.String()))
+	return conflict
 }
 
 // mergePages gives what is to be written at off for pages that a kernel writes back: the file's present bytes, with
 // those laid over them that were stored through the mapping. It ends where the file does. A page that cannot
 // be merged stays as the file has it, and conflict says so.
-func (n *inode) mergePages(ctx context.Context, p *connPages, off int64, data []byte) (_ []byte, conflict, _ error) {
+func (h *handle) mergePages(ctx context.Context, off int64, data []byte) (_ []byte, conflict, _ error) {
+	n, p := h.inode, h.pages
+	if m := h.view.member(n.ino); m != nil { // nobody else has had these pages
+		data = slices.Clone(data)
+		m.tag.Translate(off, data)
+		return data, nil, nil
+	}
 	task := p.Key.task.Load()
 	paged, doubted := task.inheritedVersion(n.ino)
 	if p.Twins.Empty() && !doubted {
@@ -49,6 +56,9 @@ func (n *inode) mergePages(ctx context.Context, p *connPages, off int64, data []
 	size, err := n.read(ctx, off, merged)
 	if err != nil {
 		return nil, nil, err
+	}
+	if p.LacksStores() && p.Twins.Clash(merged, off, data[:size]) {
+		return nil, nil, h.refuseStores()
 	}
 	doubt := p.Twins.Doubt()
 	if doubted && !p.Twins.Covers(off, data) {

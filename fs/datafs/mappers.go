@@ -20,68 +20,62 @@ import (
 	"missingos/srv/dc/file"
 )
 
-// Two connections cannot share pages, so only one at a time may map a file for writing
-// (docs/design/mount.md#shared-memory). FUSE does not report mmap(2), so the daemon looks in /proc. It does that only
-// while two connections have the file open for reading and writing.
+// FUSE does not report mmap(2), so the daemon looks in /proc for who maps a file.
 
 // mapsTimeout bounds a look at the mappings of all processes. Each waits for a lock that a page fault may hold.
 const mapsTimeout = 5 * time.Second
 
+// mapsKept is how long an addressSpace is believed.
+const mapsKept = 100 * time.Millisecond
+
 // sharedMemory matches the paths of mappings that are on no FUSE mount, although their major number is 0 too.
 var sharedMemory = regexp.MustCompile(`^(/dev/|/SYSV|/memfd:|[^/])`)
 
-// admitMapping comes before a thread gets a page or a lock through h. It refuses a second writable mapping.
-func (h *handle) admitMapping(ctx context.Context, thread uint32) error {
-	if h.pages.Rival() == nil {
+// An addressSpace is a process that was found without a writable mapping of a file.
+type addressSpace struct {
+	thread uint32
+	size   string
+	at     time.Time
+}
+
+// releaseStores comes before a thread gives up bytes of l. What it has stored under an exclusive lock is written back,
+// since a holder on another node could not ask for that.
+func (h *handle) releaseStores(ctx context.Context, thread uint32, l file.Lock) error {
+	f, n := h.view, h.inode
+	exclusive := func(held file.Lock) bool { return held.Exclusive && held.SameHolder(l) && held.Overlaps(l) }
+	if !h.pages.MayHaveStores() || !f.reachesPages() || f.member(n.ino) != nil ||
+		!slices.ContainsFunc(f.heldLocks(n.ino), exclusive) {
 		return nil
 	}
-	own := findMappingOf(ctx, int(thread), h.view.writableMapping(h.inode.ino))
-	if own == nil { // a thread that cannot be inspected hears of it when its pages are written back
+	// Most programs that lock a file never map it. Their mappings are read again only when their total size changes.
+	sizes, _ := os.ReadFile(fmt.Sprintf("/proc/%d/statm", thread))
+	size, _, _ := strings.Cut(string(sizes), " ")
+	if was := h.notMapping.Load(); was != nil && was.thread == thread && was.size == size &&
+		time.Since(was.at) < mapsKept {
 		return nil
 	}
-	return h.takeMapping(ctx, own.path)
+	if !mayMapForWriting(ctx, thread, n.ino) {
+		h.notMapping.Store(&addressSpace{thread, size, time.Now()})
+		return nil
+	}
+	return n.dropPages(ctx, h.pages)
 }
 
-// takeMapping gets h's connection the right to store through mappings, unless another connection uses that right.
-func (h *handle) takeMapping(ctx context.Context, name string) error {
-	n := h.inode
-	for rival := h.pages.Rival(); rival != nil; rival = h.pages.Rival() {
-		theirs, err := n.findMapper(ctx, rival.Key)
-		if err != nil {
-			return h.refuseSharing(dc.Errorf(dc.Busy, "mmap", name,
-				"cannot tell whether another task or the host has the file mapped for writing: %v", err))
-		}
-		if theirs != nil {
-			return h.refuseSharing(dc.Errorf(dc.Busy, "mmap", name,
-				"%s has the file mapped for writing, and tasks share no memory with each other or with the host; "+
-					"run both programs in one task, or use write(2)", rival.Key.describeProcess(theirs.pid)))
-		}
-		if h.pages.TakeOver(rival) {
-			n.inBackground(rival, n.dropPages)
-		}
+func (f *FS) heldLocks(ino file.Ino) []file.Lock {
+	if f.lockLister == nil {
+		return nil
 	}
-	return nil
+	return f.lockLister.HeldLocks(ino)
 }
 
-// findMapper finds a writable mapping of the file through a connection, or nil. It begins with the process that it
-// found last, because a refusal must be quick: a signal makes a page fault begin again, and Go sends one every 10 ms.
-func (n *inode) findMapper(ctx context.Context, view *FS) (*mapping, error) {
-	selected := view.writableMapping(n.ino)
-	if found := findMappingOf(ctx, int(n.lastMapper.Load()), selected); found != nil {
-		return found, nil
-	}
-	found, err := findAnyMapping(ctx, selected)
-	if found != nil {
-		n.lastMapper.Store(int64(found.pid))
-	}
-	return found, err
-}
-
-func (f *FS) describeProcess(pid int) string {
-	if f.guest {
-		return fmt.Sprintf("a task on this node (process %d of the host)", pid)
-	}
-	return fmt.Sprintf("process %d of the host", pid)
+// refuseStores is for pages in which another connection has stored to the same bytes. Few programs call msync, so the
+// next fault fails too, and a task is ended.
+func (h *handle) refuseStores() error {
+	h.clashed.Store(true)
+	h.task.end(lostStores)
+	return h.refuseSharing(dc.Errorf(dc.Conflict, "mmap", h.inode.ino.String(),
+		"another task or the host has stored to the same bytes, and they share no memory with this process; "+
+			"lock the file around such stores, or run both programs in one task"))
 }
 
 // refuseSharing returns err. A task may not live to read its own .dc/errors, so that of the node gets a line too.
@@ -96,12 +90,17 @@ func (h *handle) refuseSharing(err error) error {
 	return err
 }
 
-// writableMapping gives what selects the shared writable mappings of a file through this connection.
-func (f *FS) writableMapping(ino file.Ino) func(*procfs.ProcMap) bool {
-	device, err := mounts.DeviceOf(f.pages.root) // it fails for a task that has ended
-	return func(m *procfs.ProcMap) bool {
-		return err == nil && m.Dev == device && m.Inode == uint64(ino) && m.Perms.Shared && m.Perms.Write
+// mayMapForWriting tells whether a thread has a shared writable mapping of a file, or cannot be inspected soon.
+func mayMapForWriting(ctx context.Context, thread uint32, ino file.Ino) bool {
+	process, err := procfs.NewProc(int(thread))
+	if err != nil {
+		return true
 	}
+	inspected, found := false, false
+	err = eachMapping(ctx, dropWithin, procfs.Procs{process}, func(m *procfs.ProcMap) {
+		inspected, found = true, found || m.Inode == uint64(ino) && m.Perms.Shared && m.Perms.Write
+	})
+	return err != nil || !inspected || found
 }
 
 // mappedInodes has the devices on which each inode number is mapped. Some are of other file systems.
@@ -118,12 +117,15 @@ func (m mappedInodes) through(view *FS, ino file.Ino) bool {
 
 // mappedFiles gives what any process has mapped.
 func mappedFiles(ctx context.Context, onlyShared bool) (mappedInodes, error) {
+	processes, err := host.Processes()
+	if err != nil {
+		return nil, err
+	}
 	inos := mappedInodes{}
-	_, err := findAnyMapping(ctx, func(m *procfs.ProcMap) bool {
+	err = eachMapping(ctx, mapsTimeout, processes, func(m *procfs.ProcMap) {
 		if unix.Major(m.Dev) == 0 && (m.Perms.Shared || !onlyShared) && !sharedMemory.MatchString(m.Pathname) {
 			inos[file.Ino(m.Inode)] = append(inos[file.Ino(m.Inode)], m.Dev)
 		}
-		return false
 	})
 	if err != nil {
 		return nil, err
@@ -136,44 +138,15 @@ func canInspect(o *opener) bool {
 	return o.header.Pid != 0 && (os.Geteuid() == 0 || os.Geteuid() == int(o.header.Uid))
 }
 
-// A mapping is one that was found in /proc.
-type mapping struct {
-	pid  int
-	path string
-}
-
-// findMappingOf is findMapping for one process or thread. It gives nil also if that cannot be inspected soon.
-func findMappingOf(ctx context.Context, pid int, selected func(*procfs.ProcMap) bool) *mapping {
-	process, err := procfs.NewProc(pid)
-	if err != nil {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, dropWithin)
+// eachMapping visits the mappings of processes. After an error, visit may still be called.
+func eachMapping(ctx context.Context, timeout time.Duration, in procfs.Procs, visit func(*procfs.ProcMap)) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	found, _ := findMapping(ctx, procfs.Procs{process}, selected)
-	return found
-}
-
-// findAnyMapping is findMapping for all processes.
-func findAnyMapping(ctx context.Context, selected func(*procfs.ProcMap) bool) (*mapping, error) {
-	processes, err := host.Processes()
-	if err != nil {
-		return nil, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, mapsTimeout)
-	defer cancel()
-	return findMapping(ctx, processes, selected)
-}
-
-// findMapping gives the first mapping that is selected, or nil. After an error, selected may still be called.
-func findMapping(ctx context.Context, in procfs.Procs, selected func(*procfs.ProcMap) bool) (*mapping, error) {
-	var found *mapping
 	_, err := chans.Await(ctx, 0, func() error {
 		for _, process := range in {
 			all, _ := process.ProcMaps() // it may have ended
-			if i := slices.IndexFunc(all, selected); i >= 0 {
-				found = &mapping{process.PID, pathIn(process, all[i].Pathname)}
-				return nil
+			for _, m := range all {
+				visit(m)
 			}
 			if err := ctx.Err(); err != nil {
 				return err
@@ -181,10 +154,7 @@ func findMapping(ctx context.Context, in procfs.Procs, selected func(*procfs.Pro
 		}
 		return nil
 	})
-	if err != nil {
-		return nil, err
-	}
-	return found, nil
+	return err
 }
 
 // pathIn turns a path from /proc into the one that the process uses, which may have another root.

@@ -101,13 +101,14 @@ func (h *handle) fillPages(ctx context.Context, in *fuse.ReadIn, dst []byte) (in
 		h.usesPages(ctx)
 		races = p.Fill(pagecache.Use{Thread: in.Pid, From: off, To: off + int64(len(dst))})
 	}
-	if err := h.admitMapping(ctx, in.Pid); err != nil {
-		return 0, err
+	if h.clashed.Load() {
+		return 0, h.refuseStores()
 	}
 	got, err := h.read(ctx, in, dst)
 	if err != nil {
 		return 0, err
 	}
+	h.view.member(n.ino).show(off, dst[:got])
 	p.PagesEnd(off + int64(got))
 	p.Twins.Gave(off, dst[:got], p.NeedsTwins() || p.Mappable() && (races || !n.buffersAlone()))
 	if p.Outdated() { // until its first page, nobody has told this kernel of a new size
@@ -175,9 +176,9 @@ func (h *handle) write(ctx context.Context, in *fuse.WriteIn, data []byte) error
 }
 
 // pagesAfterLock has a thread that has got a lock see what the last holder wrote, or stored on this node.
-func (h *handle) pagesAfterLock(ctx context.Context, thread uint32) error {
-	if err := h.admitMapping(ctx, thread); err != nil {
-		return err
+func (h *handle) pagesAfterLock(ctx context.Context) error {
+	if h.view.member(h.inode.ino) != nil { // its pages are never old
+		return nil
 	}
 	if err := h.inode.awaitStores(ctx, h.pages); err != nil {
 		return err

@@ -156,7 +156,7 @@ func (n *inode) dropPages(ctx context.Context, p *connPages) error {
 
 // dropUnless drops the pages until the kernel could be told the attributes too.
 func (n *inode) dropUnless(ctx context.Context, p *connPages, needless func() bool) error {
-	if needless() {
+	if needless() || p.Key.member(n.ino).lacksTurn() {
 		return nil
 	}
 	select {
@@ -165,7 +165,7 @@ func (n *inode) dropUnless(ctx context.Context, p *connPages, needless func() bo
 	case <-ctx.Done():
 		return dropError(n.ino, ctx.Err())
 	}
-	if needless() {
+	if needless() || p.Key.member(n.ino).lacksTurn() {
 		return nil
 	}
 	defer n.recordPages()

@@ -118,6 +118,9 @@ func (f *FS) resumeFiles(service Resumer, saved *savedState) (handles []resumedH
 		}
 		h := f.resumeHandle(n, s)
 		h.resumePages(s, files[s.Ino], first)
+		if len(s.Owners) > 0 {
+			h.resumeMember(service, saved.Members)
+		}
 		handles = append(handles, resumedHandle{h, &saved.Handles[i]})
 	}
 	return handles

@@ -7,11 +7,13 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs"
 	"missingos/srv/data/datatest"
 	"missingos/srv/dc"
 	"missingos/tests/need"
@@ -149,46 +151,70 @@ func TestStoresAreSeenBeforeMsync(t *testing.T) {
 	})
 }
 
-func TestASecondWritableMappingOnANodeIsRefused(t *testing.T) {
+func TestOnlyStoresToTheSameBytesAreRefused(t *testing.T) {
 	n := newSharingNode(t)
 	n.eachPair(t, false, "f", func(t *testing.T, a, b string) {
-		storeOnce := func() ([]byte, error) {
-			cmd := exec.Command(os.Args[0])
-			cmd.Env, cmd.Stdin = append(os.Environ(), storePath+"="+b), strings.NewReader("1 sync\n")
-			return cmd.CombinedOutput()
+		first, second := child(t, storePath+"="+a), child(t, storePath+"="+b)
+		first("")
+		second("1")
+		first("0")
+		wantAnswer(t, second("sync"), "<nil>")
+		wantAnswer(t, first("sync"), `"SS", <nil>`)
+		wantAnswer(t, second(""), `"SS"`)
+
+		fd := open(t, a, unix.O_RDWR|unix.O_CLOEXEC, 0)
+		m := mapShared(t, fd, unix.PROT_READ|unix.PROT_WRITE)
+		storeText(t, m[2:], "A")
+		second("2 sync") // it may report the other's loss too
+		if err := unix.Msync(m, unix.MS_SYNC); err == nil {
+			t.Error("msync succeeds for a store that was lost")
 		}
-		content(open(t, a, unix.O_RDWR|unix.O_CLOEXEC, 0)) // a descriptor without a mapping is in nobody's way
-		t.Run("while the first lasts", func(t *testing.T) {
-			first := child(t, storePath+"="+a)
-			first("0")
-			if out, err := storeOnce(); err == nil || !strings.Contains(string(out), "SIGBUS") {
-				t.Errorf("the second mapper ends with %v: %.200s", err, out)
-			}
-			n.wantError(t, b)
-			fd := open(t, b, unix.O_RDWR, 0)
-			if got := load(t, mapShared(t, fd, unix.PROT_READ)[:2]); got != "S." {
-				t.Errorf("a mapping for reading has %q", got)
-			}
-			mapShared(t, fd, unix.PROT_READ|unix.PROT_WRITE)
-			if err := unix.Flock(fd, unix.LOCK_EX); !errors.Is(err, unix.EBUSY) {
-				t.Errorf("the lock of a second mapper: %v", err)
-			}
-			wantAnswer(t, first("2 sync"), "<nil>")
-		})
-		out, err := storeOnce()
-		check(t, err)
-		wantAnswer(t, string(out), `"S.", <nil>`)
+		if got := load(t, m[:3]); got != unix.EFAULT.Error() {
+			t.Errorf("the next fault gives %q", got)
+		}
+		n.wantError(t, "stored to the same bytes")
+		if got := load(t, mapShared(t, open(t, b, unix.O_RDWR, 0), unix.PROT_READ)[:4]); got != "SSS." {
+			t.Errorf("a mapping for reading has %q", got)
+		}
 	})
 }
 
-func TestOnlyOneConnectionGetsThePresenceLocksOfADatabase(t *testing.T) {
+// storeText is the reverse of load.
+func storeText(t *testing.T, m []byte, text string) {
+	t.Helper()
+	from, err := unix.MemfdCreate("stored", unix.MFD_CLOEXEC)
+	check(t, errors.Join(err, pwrite(from, text, 0)))
+	_, err = unix.Pread(from, m[:len(text)], 0)
+	check(t, errors.Join(err, unix.Close(from)))
+}
+
+func TestATaskWhoseStoresAreRefusedIsEnded(t *testing.T) {
+	n := newRestartingNode(t)
+	task := n.runTask(t)
+	write(t, n.data+"/f", "..")
+	host, guest := child(t, storePath+"="+n.data+"/f"), child(t, storePath+"="+task.data+"/f")
+	host("")
+	guest("0")
+	host("0 sync") // the same value, as after two increments
+	n.wantLost(t, task.guest.Attempt, true)
+}
+
+func TestPresenceLocksAreRefusedOnlyIfTheIndexCannotMove(t *testing.T) {
 	n := newSharingNode(t)
+	const unknownLMDB = "\xde\xc0\xef\xbe"
 	for _, file := range []struct {
-		name string
-		at   int64
-		want error
-	}{{"db-shm", 128, unix.EBUSY}, {"lock.mdb", 0, unix.EBUSY}, {"db-lock", 0, unix.EBUSY}, {"other", 128, nil}} {
+		name, magic string
+		at          int64
+		want        error
+	}{
+		{"db-shm", ".", 128, nil},
+		{"lock.mdb", unknownLMDB, 0, unix.EBUSY},
+		{"db-lock", unknownLMDB, 0, unix.EBUSY},
+		{"other-lock", ".", 0, nil},
+		{"other", ".", 128, nil},
+	} {
 		n.eachPair(t, true, file.name, func(t *testing.T, a, b string) {
+			writeAt(t, a, file.magic, 0)
 			set := func(fd int, kind int16) error {
 				return unix.FcntlFlock(uintptr(fd), unix.F_OFD_SETLK, &unix.Flock_t{Type: kind, Start: file.at, Len: 1})
 			}
@@ -230,16 +256,30 @@ for line in sys.stdin:
         print(e, flush=True)
 `
 
-func TestTwoNodesTakeTurnsAtADatabaseInWALMode(t *testing.T) {
+func TestTwoNodesShareADatabaseInWALModeOnlyAfterTheUpgrade(t *testing.T) {
 	need.Program(t, "python3")
-	a, b := twoMounts(t)
+	var finalized atomic.Bool
+	gate := func(cfg *datafs.Config) {
+		cfg.Formats = cfg.Formats.With(dc.Format015, func() error {
+			if !finalized.Load() {
+				return dc.Unsupported
+			}
+			return nil
+		})
+	}
+	c := datatest.New(t, 3)
+	a, _ := mountRoom(t, c.Files(1), 1, gate)
+	b, _ := mountRoom(t, c.Files(2), 2, gate)
 	here := converse(t, exec.Command("python3", "-c", sqliteWAL, a+"/db"))
 	there := converse(t, exec.Command("python3", "-c", sqliteWAL, b+"/db"))
 	wantAnswer(t, here(""), "[(1,)]")
 	wantAnswer(t, there(""), "disk I/O error")
 	wantAnswer(t, here("close"), "[(2,)]")
 	wantAnswer(t, there("close"), "[(3,)]")
-	wantAnswer(t, here("close"), "[(4,)]")
+	wantAnswer(t, here(""), "[(4,)]")
+	finalized.Store(true)
+	wantAnswer(t, there(""), "[(5,)]")
+	wantAnswer(t, here(""), "[(6,)]")
 }
 
 func TestSendfileInATaskSeesChangesAfterTheDaemonHasEnded(t *testing.T) {

@@ -26,6 +26,8 @@ type savedState struct {
 	Stale     map[file.Ino]staleFile `json:",omitempty"`
 	Flags     map[uint64]uint32      `json:",omitempty"` // see FS.inherited
 	Committed bool                   `json:",omitempty"` // write-back has lost nothing that the handles do not know of
+
+	Members map[file.Ino]savedMember `json:",omitempty"`
 }
 
 type savedFile struct {
@@ -139,6 +141,7 @@ func (f *FS) Suspend(ctx context.Context) (json.RawMessage, error) {
 	if !f.guest {
 		f.suspended.Store(true)
 	}
+	members := f.suspendMembers()
 	f.kernel.RevokeAll() // the connection outlives this daemon's leases
 	f.kernels.Remove(f.kernel)
 	if f.guest {
@@ -153,7 +156,7 @@ func (f *FS) Suspend(ctx context.Context) (json.RawMessage, error) {
 	}
 	saved := savedState{
 		Committed: len(files) == 0 || f.publishOpen(ctx, files), AllDirs: f.kernel.KnowsHandles(),
-		Snapshots: f.snapshots.save(), Stale: map[file.Ino]staleFile{}, Flags: f.inherited,
+		Snapshots: f.snapshots.save(), Stale: map[file.Ino]staleFile{}, Flags: f.inherited, Members: members,
 	}
 	maps.Copy(saved.Stale, f.stale)
 	room := maxSavedTwins

@@ -22,10 +22,13 @@ const (
 	lostDescriptor  = "a file that it had open in /dc was lost when its node's daemon ended"
 	lostLocks       = "a file that it had open in /dc/data was lost with its node's locks or delegation"
 	lostLease       = "its node's lease ended"
+	lostStores      = "its stores to a mapped file were lost, because another task or the host stored to the same bytes"
 )
 
 // reasons numbers them for markEnded. Add new ones at the end.
-var reasons = []string{lostByCrash, lostUnknown, lostByWriteback, lostAndRead, lostDescriptor, lostLocks, lostLease}
+var reasons = []string{
+	lostByCrash, lostUnknown, lostByWriteback, lostAndRead, lostDescriptor, lostLocks, lostLease, lostStores,
+}
 
 var errTaskOver = dc.Errorf(dc.Stale, "", "", "the task that made the change has ended, and may run elsewhere")
 

@@ -13,8 +13,8 @@ const (
 )
 
 // mappingJob sets bytes in a few pages that all its tasks share, by stores through a mapping and by pwrite(2). It logs
-// each byte once it is synced. A task whose neighbour on the node has the file mapped is refused. The kernel makes the
-// stores, so that this gives EFAULT and not SIGBUS.
+// each byte once it is synced. The kernel makes the stores, so that a page that cannot be read gives EFAULT and not
+// SIGBUS.
 const mappingJob = `#!/usr/bin/python3 -S
 #dc name=mappings type=service count=%d cpu=0.1 grace=1s constraints=faults==yes
 import mmap, os, random, time

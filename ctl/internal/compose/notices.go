@@ -40,7 +40,7 @@ func (c *Changes) warnOfSharing() {
 		} else if what == "" {
 			what = m.Source
 		}
-		report{what, nil, &c.Warnings}.warn("", "%s write to it. They can share files, but not sockets, pipes or "+
-			"SQLite in WAL mode; for those, %s", who, advice)
+		report{what, nil, &c.Warnings}.warn("", "%s write to it. They can share files, but not sockets or pipes, "+
+			"and SQLite in WAL mode is slow; for those, %s", who, advice)
 	}
 }

@@ -9,12 +9,12 @@ for kind in 'disk:disk: 32M' 'exclusive:exclusive: true' shared:; do
 done
 same "$(sqlite3 $WORK/exclusive/db 'select sum(n) from t')" 420
 
-# Two tasks share no memory, so the second is refused.
+# Two tasks take turns at the mapped file.
 start first 'type: service' "sqlite3 $WORK/shared/db 'insert into t values(1)' '.shell echo up; sleep 9999'"
 eventually says ' up$' stdout first
-says 'disk I/O error' run second '' "sqlite3 $WORK/shared/db 'insert into t values(2)'"
+says '^423$' run second '' "sqlite3 $WORK/shared/db 'insert into t values(2); select sum(n) from t'"
 echo kill >/dc/jobs/first/ctl
-eventually says '^421$' sqlite3 $WORK/shared/db 'select sum(n) from t'
+eventually says '^423$' sqlite3 $WORK/shared/db 'select sum(n) from t'
 
 # Such a descriptor still sees what others append, although lseek holds the inode's lock while old pages are dropped.
 echo before >$WORK/grows

@@ -24,6 +24,7 @@ type Conn[K comparable] struct {
 	fills   Fills  // counts the times that the kernel was given pages
 	emptied Fills  // of so many fills, no page is left
 	bare    Fills  // the last one whose pages got no twins
+	behind  Fills  // the last one before another connection wrote pages back
 
 	races
 	growth
@@ -126,9 +127,6 @@ func (c *Conn[K]) fillLocked() {
 	c.fills++
 	if !c.needsTwinsLocked() {
 		c.bare = c.fills
-	}
-	if c.maps > 0 && c.file.mapper == nil {
-		c.file.mapper = c
 	}
 }
 

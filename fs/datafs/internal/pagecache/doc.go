@@ -12,7 +12,7 @@
 //     Mappings and splice(2) use both without asking.
 //  2. A connection with cached handles hears of new attributes only after its old pages are gone (drop.go).
 //  3. A page that is written back undoes no write of somebody else: it has a twin, or was dropped before that write.
-//  4. One connection at a time may store through a mapping (stores.go).
+//  4. Two connections must not store to the same bytes between their drops (stores.go).
 //
 // All methods are safe for concurrent use and do not block. Lock order: the caller's locks, a File, package twins.
 package pagecache

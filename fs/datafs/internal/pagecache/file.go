@@ -13,7 +13,6 @@ type File[K comparable] struct {
 	conns   []*Conn[K] // copied on change
 	version uint64     // the latest that the node has heard of
 	shared  bool       // there is a writer that belongs to no connection of this node
-	mapper  *Conn[K]   // see Conn.Rival
 	remote  int        // drops under way that follow another node's change
 }
 
@@ -49,9 +48,6 @@ func (c *Conn[K]) Close(h Handle) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	c.countLocked(h, -1)
-	if c.maps == 0 && f.mapper == c {
-		f.mapper = nil
-	}
 	if c.handles == 0 {
 		f.conns = slices.DeleteFunc(slices.Clone(f.conns), func(o *Conn[K]) bool { return o == c })
 		c.Twins.Dropped(c.Twins.Now())

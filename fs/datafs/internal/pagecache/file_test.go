@@ -67,20 +67,22 @@ func TestAReadRacesWithALaterRequestOfTheSameCall(t *testing.T) {
 	}
 }
 
-func TestOneConnectionAtATimeMayStore(t *testing.T) {
+func TestPagesLackOtherConnectionsStoresUntilTheyAreDropped(t *testing.T) {
 	_, conns := openAll(mapper, mapper, mapper, Handle{Bypasses: true})
-	for _, c := range conns {
-		c.Fill(firstPage)
+	a, b, late, reader := conns[0], conns[1], conns[2], conns[3]
+	a.Fill(firstPage)
+	b.Fill(firstPage)
+	reader.Fill(firstPage)
+	if !a.MayHaveStores() || late.MayHaveStores() || reader.MayHaveStores() {
+		t.Error("stores should need pages, and a handle that can map them")
 	}
-	a, b, c, reader := conns[0], conns[1], conns[2], conns[3]
-	if a.Rival() != nil || b.Rival() != a || reader.Rival() != nil {
-		t.Error("the first should have the right, and a reader should need none")
+	a.Stored()
+	late.Fill(firstPage)
+	if a.LacksStores() || !b.LacksStores() || late.LacksStores() {
+		t.Error("only another connection's earlier pages should lack the stores")
 	}
-	if !b.TakeOver(a) || c.TakeOver(a) || a.Rival() != b {
-		t.Error("only one of two should take the right over")
-	}
-	b.Close(mapper)
-	if c.Rival() != nil {
-		t.Error("the right has outlived the last handle")
+	b.Dropped(b.BeginDrop())
+	if b.LacksStores() {
+		t.Error("that has outlived the pages")
 	}
 }

@@ -80,25 +80,27 @@ func (f *File[K]) StoresAreOlder() bool {
 	return f.remote > 0
 }
 
-// Rival gives the connection that has the right to store through mappings, if c could want that right too. The first
-// that may map the file and gets pages has it. Whether either really maps the file is for the caller to find out.
-func (c *Conn[K]) Rival() *Conn[K] {
+// MayHaveStores tells whether the connection is one of WithStores.
+func (c *Conn[K]) MayHaveStores() bool {
 	c.file.mu.Lock()
 	defer c.file.mu.Unlock()
-	if c.maps == 0 || c.file.mapper == c {
-		return nil
-	}
-	return c.file.mapper
+	return c.maps > 0 && c.hasPagesLocked()
 }
 
-// TakeOver gives c the right of a rival that does not use it. It fails if a third connection has got it meanwhile.
-// The rival must then drop its pages, so that its next mapping is noticed.
-func (c *Conn[K]) TakeOver(rival *Conn[K]) bool {
-	f := c.file
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.mapper == rival || f.mapper == nil {
-		f.mapper = c
+// Stored notes that the connection writes pages back.
+func (c *Conn[K]) Stored() {
+	c.file.mu.Lock()
+	defer c.file.mu.Unlock()
+	for _, other := range c.file.conns {
+		if other != c {
+			other.behind = other.fills
+		}
 	}
-	return f.mapper == c
+}
+
+// LacksStores tells whether the connection may have pages from before another one's stores.
+func (c *Conn[K]) LacksStores() bool {
+	c.file.mu.Lock()
+	defer c.file.mu.Unlock()
+	return c.behind > c.emptied
 }

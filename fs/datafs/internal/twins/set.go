@@ -206,6 +206,24 @@ func (s *Set) Covers(off int64, p []byte) bool {
 	return true
 }
 
+// Clash tells whether a byte that was stored to the pages p has changed in present too; see Merge. Equal values count,
+// since two increments of a counter give those.
+func (s *Set) Clash(present []byte, off int64, p []byte) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for page, part := range pagesOf(off, p) {
+		if tw := s.pages[page]; tw != nil {
+			was, is := tw.data[part.off-page:], present[part.off-off:]
+			for i, stored := range part.data {
+				if stored != was[i] && is[i] != was[i] {
+					return true
+				}
+			}
+		}
+	}
+	return false
+}
+
 // Merge lays the bytes that were stored to the pages p over present, which is the file's bytes in the same place, at
 // off. older says that the stores came before what others have written since. doubt may be nil. Pages that cannot be
 // merged stay as the file has them, and their offsets are returned.

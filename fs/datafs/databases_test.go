@@ -1,0 +1,123 @@
+package datafs_test
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"testing"
+
+	"missingos/srv/data/datatest"
+	"missingos/tests/need"
+)
+
+// databaseUser evaluates each line, and prints the result. add gives the new number of rows.
+const databaseUser = `
+import lmdb, os, sqlite3, sys
+engine, path, sync = sys.argv[1:]
+if engine == "sqlite":
+    db = sqlite3.connect("file:" + path, uri=True, isolation_level=None)
+    db.executescript(f"pragma journal_mode=wal; pragma synchronous={sync}; create table if not exists t (x)")
+    count = lambda: db.execute("select count(*) from t").fetchall()[0][0]
+    add = lambda: db.execute("insert into t values (1)").lastrowid
+else:
+    db = lmdb.open(path, subdir=False, sync=sync != "off", writemap=engine == "writemap")
+    def count():
+        with db.begin() as txn:
+            return len(list(txn.cursor()))
+    def add():
+        with db.begin(write=True) as txn:
+            rows = len(list(txn.cursor())) + 1
+            txn.put(b"%d" % rows, b"")
+        return rows
+for line in sys.stdin:
+    try:
+        print(repr(eval(line)), flush=True)
+    except Exception as e:
+        print(e, flush=True)
+os._exit(0)
+`
+
+// useDatabase starts a databaseUser, and returns a function that checks its answer.
+func useDatabase(t *testing.T, engine, path, sync string) func(line string, want any) {
+	if _, err := os.Stat("/usr/lib/python3/dist-packages/lmdb"); err != nil {
+		need.Missing(t, "python3-lmdb")
+	}
+	ask := converse(t, exec.Command("/usr/bin/python3", "-c", databaseUser, engine, path, sync))
+	ask("None")
+	return func(line string, want any) {
+		t.Helper()
+		if got := ask(line); got != fmt.Sprintln(want) {
+			t.Fatalf("%s in %s gives %q, want %v", line, path, got, want)
+		}
+	}
+}
+
+func eachEngine(t *testing.T, test func(t *testing.T, engine string)) {
+	for _, engine := range []string{"sqlite", "lmdb", "writemap"} {
+		t.Run(engine, func(t *testing.T) { test(t, engine) })
+	}
+}
+
+func TestAllConnectionsSeeEachUnsyncedCommitOfADatabase(t *testing.T) {
+	n := newSharingNode(t)
+	eachEngine(t, func(t *testing.T, engine string) {
+		var users []func(string, any)
+		rows := 0
+		for _, dir := range []string{n.task, n.other, n.data, n.holder} {
+			users = append(users, useDatabase(t, engine, dir+"/"+engine, "off"))
+			for _, user := range users {
+				user("count()", rows)
+				rows++
+				user("add()", rows)
+			}
+		}
+		for _, user := range users {
+			rows++
+			user("add()", rows)
+			user("db.close()", "None")
+		}
+	})
+}
+
+func TestSQLiteReadsBesideAnOpenTransactionOfAnotherNode(t *testing.T) {
+	a, b := twoMounts(t)
+	writer := useDatabase(t, "sqlite", a+"/db", "off")
+	reader := useDatabase(t, "sqlite", b+"/db?readonly_shm=1", "off")
+	writer(`add() and db.execute("begin") and add()`, 2)
+	reader(`db.execute("begin") and count()`, 1)
+	useDatabase(t, "sqlite", b+"/db", "off")(`db.execute("pragma busy_timeout=0") and add()`, "database is locked")
+	writer(`db.commit() or db.execute("pragma wal_checkpoint").fetchall() and add()`, 3)
+	reader("count()", 1)
+	reader("db.commit() or count()", 3)
+}
+
+func TestADatabaseKeepsTheSyncedCommitsOfANodeThatIsLostInItsTurn(t *testing.T) {
+	eachEngine(t, func(t *testing.T, engine string) {
+		c := datatest.New(t, 3, datatest.ShortLocks())
+		a, b := mount(t, c, 1), mount(t, c, 2)
+		survivor, lost := useDatabase(t, engine, a+"/db", "full"), useDatabase(t, engine, b+"/db", "full")
+		survivor("add()", 1)
+		lost("add()", 2)
+		c.Deafen(2, true)
+		defer c.Deafen(2, false)
+		survivor("count()", 2)
+		survivor("add()", 3)
+	})
+}
+
+func TestTurnsAtADatabaseOutliveARestart(t *testing.T) {
+	eachEngine(t, func(t *testing.T, engine string) {
+		n := newRestartingNode(t)
+		var users []func(string, any)
+		for _, dir := range []string{n.other, n.runTask(t).data, n.data} {
+			users = append(users, useDatabase(t, engine, dir+"/db", "off"))
+		}
+		for i, user := range users {
+			user("add()", i+1)
+			n.restart(t, nil)
+			for _, user := range users {
+				user("count()", i+1)
+			}
+		}
+	})
+}

@@ -1,0 +1,435 @@
+package datafs
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+
+	"missingos/fs/datafs/internal/dbindex"
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
+)
+
+// Only the member that has the turn has pages of the index, so all processes see one memory. A turn is an exclusive
+// lock on turnByte, and goes as follows:
+//
+//  1. A page fault waits for that lock, and keeps asking about it, which its holder's node hears of.
+//  2. The member clears the index's mark "complete". If that was not set, it repairs the index.
+//  3. Its processes work, at no cost, until another member asks.
+//  4. It drops the pages, publishes the database's other files, then the index with the mark, and unlocks.
+const (
+	leastTurn = 30 * time.Millisecond // so that a transaction gets done in one
+	faultWait = 4 * time.Millisecond  // see admit; it grows with each drop that a fault has made useless
+)
+
+// A member is one connection's part in a database.
+type member struct {
+	view   *FS
+	index  *inode
+	pages  *connPages
+	engine dbindex.Engine
+	name   string
+	owner  uint64 // of its locks
+	tag    dbindex.Tag
+	alone  bool // it cannot take turns
+
+	life context.Context
+	end  context.CancelFunc
+
+	recalled  atomic.Bool
+	onlyReads atomic.Bool // this turn began without a handle that can write
+	damaged   atomic.Bool // and so the index could not be repaired
+
+	step   chan struct{} // holds a token while a turn begins or ends, and guards the next two
+	began  time.Time
+	losses uint64 // losses.added at that time
+
+	mu       sync.Mutex
+	hasTurn  bool
+	filled   bool          // the kernel has got pages since the last drop began
+	delay    time.Duration // for faults during that drop; 0 unless the turn is to end
+	dropping chan struct{} // closed when its outcome is known; nil outside drops
+}
+
+// savedMember is a member for the next daemon.
+type savedMember struct {
+	Engine, Owner               uint64
+	Name                        []byte
+	Tag                         uint32 `json:",omitempty"`
+	HasTurn, OnlyReads, Damaged bool   `json:",omitempty"`
+}
+
+func (h *handle) newMember(s savedMember) *member {
+	m := &member{
+		view: h.view, index: h.inode, pages: h.pages, step: make(chan struct{}, 1), hasTurn: s.HasTurn,
+		engine: dbindex.Engine(s.Engine), name: string(s.Name), owner: s.Owner, tag: dbindex.Tag(s.Tag),
+	}
+	m.life, m.end = context.WithCancel(context.Background())
+	m.onlyReads.Store(s.OnlyReads)
+	m.damaged.Store(s.Damaged)
+	return m
+}
+
+// suspendMembers stops the connection's members, which keep their locks.
+func (f *FS) suspendMembers() map[file.Ino]savedMember {
+	saved := map[file.Ino]savedMember{}
+	for _, stored := range f.members.Range {
+		if m, ok := stored.(*member); ok {
+			had := m.stop()
+			saved[m.index.ino] = savedMember{
+				uint64(m.engine), m.owner, []byte(m.name), uint32(m.tag), had, m.onlyReads.Load(), m.damaged.Load(),
+			}
+		}
+	}
+	return saved
+}
+
+// resumeMember follows the resumption of a handle that holds locks.
+func (h *handle) resumeMember(service Resumer, saved map[file.Ino]savedMember) {
+	s, was := saved[h.inode.ino]
+	if h.noMember.Store(!was); was && service.ResumeLocks(h.inode.allOf(s.Owner, false)) {
+		h.view.members.LoadOrStore(h.inode.ino, h.newMember(s))
+	}
+}
+
+// stop lets no turn begin or end any more, and tells whether the member has it.
+func (m *member) stop() bool {
+	m.end()
+	m.step <- struct{}{}
+	defer func() { <-m.step }()
+	return !m.lacksTurn()
+}
+
+func (m *member) lock(start, end uint64) file.Lock {
+	return file.Lock{Ino: m.index.ino, Owner: m.owner, Start: start, End: end, Exclusive: true}
+}
+
+// lacksTurn tells that the kernel has no pages but those that wait for the turn, as a drop would. m may be nil.
+func (m *member) lacksTurn() bool {
+	if m == nil {
+		return false
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return !m.hasTurn
+}
+
+// user gives a handle through which the connection has locked the index, if possible one that can write; or nil.
+func (m *member) user() (user *handle) {
+	m.index.mu.Lock()
+	defer m.index.mu.Unlock()
+	for all, h := range m.index.owners {
+		if h.view == m.view && (user == nil || h.writable) && m.view.cfg.Service.Holds(all) {
+			user = h
+		}
+	}
+	return user
+}
+
+// asOpener does something through h outside any request.
+func (h *handle) asOpener(do func(context.Context) error) error {
+	header := h.by.header
+	header.Unique = 0
+	if h.inode.unloaded.Load() {
+		if err := h.load(); err != nil {
+			return err
+		}
+	}
+	ctx, stop := h.view.finishing(h.by, &header)
+	defer stop()
+	return do(ctx)
+}
+
+// awaitTurn comes before a read. A fault that fails is a SIGBUS, so it waits for as long as h keeps its locks.
+func (h *handle) awaitTurn(cancel <-chan struct{}, in *fuse.ReadIn) fuse.Status {
+	f := h.view
+	for in.ReadFlags&fuse.READ_LOCKOWNER == 0 {
+		m := f.member(h.inode.ino)
+		if m == nil || m.admit() {
+			break
+		}
+		if f.restarting.Load() { // the next daemon serves the request again
+			ctx, stop := f.door.Context(cancel, &in.InHeader, 0)
+			<-ctx.Done()
+			stop()
+			return fuse.EINTR
+		}
+		ctx, stop, err := f.through(h.by, cancel, &in.InHeader, dc.RestartHold)
+		if dc.Progress(ctx); err == nil {
+			err = m.beginTurn(ctx)
+		}
+		st := fuse.OK
+		if kind := dc.KindOf(err); kind == dc.Unavailable || kind == dc.NoSpace || m.life.Err() != nil {
+			retry.Sleep(ctx, leastTurn)
+		} else if !f.restarting.Load() {
+			st = f.status(ctx, err)
+		}
+		if stop(); !st.Ok() || f.stopping.Load() && !f.restarting.Load() && err != nil {
+			return cmp.Or(st, fuse.EIO)
+		}
+	}
+	return fuse.OK
+}
+
+// admit tells whether the kernel may have pages now. A fault during the last drop of a turn belongs to the next turn.
+// But the drop may be waiting for that very page, so the fault is served after a delay, and the drop is repeated.
+func (m *member) admit() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if dropping, delay := m.dropping, m.delay; dropping != nil && !m.filled {
+		m.mu.Unlock()
+		select {
+		case <-dropping:
+		case <-time.After(delay):
+		}
+		m.mu.Lock()
+	}
+	m.filled = m.filled || m.hasTurn
+	return m.hasTurn
+}
+
+// show converts pages of the file to what the connection's processes see. m may be nil.
+func (m *member) show(off int64, pages []byte) {
+	if m == nil {
+		return
+	}
+	m.tag.Translate(off, pages)
+	if off == 0 && len(pages) >= dbindex.HeaderBytes && m.damaged.Load() {
+		(*dbindex.Header)(pages).Repair(0)
+	}
+}
+
+func (m *member) beginFirstTurn(ctx context.Context, h *handle) error {
+	if err := m.view.cfg.Service.Lock(ctx, m.lock(turnByte, turnByte), false); err != nil {
+		return err
+	}
+	defer m.index.updateOwn(ctx, m.pages)
+	return m.takeIndex(ctx, h, true)
+}
+
+func (m *member) beginTurn(ctx context.Context) error {
+	select {
+	case m.step <- struct{}{}:
+		defer func() { <-m.step }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if err := m.life.Err(); err != nil || !m.lacksTurn() {
+		return err
+	}
+	if err := m.lockTurn(ctx); err != nil {
+		return err
+	}
+	m.onlyReads.Store(true) // first, so that a writer who joins now is either found or ends this turn
+	h := m.user()
+	if h == nil || m.view.member(m.index.ino) != m { // the node has lost its locks meanwhile
+		return m.view.cfg.Service.Unlock(ctx, m.index.allOf(m.owner, false))
+	}
+	m.onlyReads.Store(!h.writable)
+	for _, n := range m.otherFiles() { // a change waits only so long for their pages to go
+		if p := n.pages.Conn(m.view); p != nil && p.Follows() {
+			if err := cmp.Or(n.refresh(ctx), n.catchUp(ctx, p)); dc.KindOf(err) == dc.Unavailable {
+				return err
+			}
+		}
+	}
+	return m.takeIndex(ctx, h, false)
+}
+
+// lockTurn waits in the lock's queue. The holder hears nothing of waiters, only of questions.
+func (m *member) lockTurn(ctx context.Context) error {
+	locks, turn := m.view.cfg.Service, m.lock(turnByte, turnByte)
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(m.life, cancel)()
+	asking.Go(func() {
+		defer cancel()
+		for pause := (retry.Backoff{First: leastTurn / 3, Max: 3 * leastTurn}); !m.view.restarting.Load(); {
+			once, stop := context.WithTimeout(ctx, time.Second)
+			_, _, _ = locks.Conflict(once, turn)
+			if stop(); !pause.Wait(ctx) {
+				return
+			}
+		}
+	})
+	return locks.Lock(ctx, turn, true)
+}
+
+// takeIndex is step 2. first says that the index was built on this connection.
+func (m *member) takeIndex(ctx context.Context, h *handle, first bool) error {
+	m.losses = m.view.losses.added.Load()
+	header, err := m.index.readHeader(ctx, 0)
+	if err != nil {
+		return err
+	}
+	was, damaged := header, header.Is(m.engine) && !header.Complete() && !first
+	var lastCommit uint64
+	if damaged && m.engine == dbindex.LMDB {
+		if !header.Movable() || !h.writable {
+			return m.cannotRepair()
+		}
+		if lastCommit, err = m.lastCommit(ctx); err != nil {
+			return err
+		}
+	}
+	if damaged {
+		header.Repair(lastCommit)
+	}
+	if header.SetComplete(false); h.writable && header.Is(m.engine) && header != was {
+		err = m.writeHeader(ctx, h, header)
+	}
+	if err = cmp.Or(err, h.told(ctx, m.index.flush(ctx))); err != nil {
+		return err
+	}
+	m.damaged.Store(damaged && !h.writable)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.hasTurn, m.began = true, time.Now()
+	return nil
+}
+
+func (m *member) writeHeader(ctx context.Context, h *handle, header dbindex.Header) error {
+	who, _ := dc.PrincipalOf(ctx)
+	return m.index.write(ctx, who, h, false, 0, header[:])
+}
+
+// recall ends the turn in the background. After a failure, the next question brings another try.
+func (m *member) recall() {
+	h := m.user()
+	if h == nil || m.view.restarting.Load() || m.recalled.Swap(true) {
+		return
+	}
+	m.view.blocks.background(func(context.Context) {
+		defer m.recalled.Store(false)
+		if err := h.asOpener(m.endTurn); err != nil {
+			m.view.cfg.Log.Debug("cannot hand a database's index over", "inode", uint64(m.index.ino), "err", err)
+		}
+	})
+}
+
+// endTurn is step 4.
+func (m *member) endTurn(ctx context.Context) error {
+	select {
+	case m.step <- struct{}{}:
+		defer func() { <-m.step }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	h, had := m.user(), !m.lacksTurn()
+	if retry.Sleep(m.life, leastTurn-time.Since(m.began)); h == nil || m.life.Err() != nil {
+		return nil
+	}
+	if err := m.withdrawPages(ctx); err != nil {
+		return err
+	}
+	if err := m.publish(ctx, h, had); err != nil {
+		return err
+	}
+	return m.view.cfg.Service.Unlock(ctx, m.lock(turnByte, turnByte))
+}
+
+// withdrawPages drops the pages until no fault has brought one back, and no mutex in them is held.
+func (m *member) withdrawPages(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout/2)
+	defer cancel()
+	defer context.AfterFunc(m.life, cancel)()
+	for delay := faultWait; !m.lacksTurn(); delay = min(delay+faultWait, 3*leastTurn) {
+		m.mu.Lock()
+		m.delay = delay
+		m.mu.Unlock()
+		err := m.index.dropUnless(ctx, m.pages, func() bool { return false })
+		header, unread := m.index.readHeader(ctx, 0)
+		fills := m.pages.Fills()
+		m.afterDrop(err == nil && unread == nil && !header.Locked())
+		if err = errors.Join(err, unread); err != nil {
+			return err
+		}
+		if header.Locked() { // its release needs a page
+			pollUntil(ctx, leastTurn, func() bool { return !m.pages.HasDropped(fills) || m.pages.Fills() != fills })
+			delay = 0
+		}
+	}
+	return nil
+}
+
+// beforeDrop comes just before the kernel goes through the pages. m may be nil.
+func (m *member) beforeDrop() {
+	if m == nil {
+		return
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.delay > 0 && m.dropping == nil {
+		m.filled, m.dropping = false, make(chan struct{})
+	}
+}
+
+// afterDrop gives up the right to pages, if the drop has left none.
+func (m *member) afterDrop(succeeded bool) {
+	select {
+	case m.pages.Turn <- struct{}{}:
+		defer func() { <-m.pages.Turn }()
+	default: // another drop has begun, and would wait for the next turn
+		succeeded = false
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.dropping != nil {
+		m.hasTurn = m.filled || !succeeded
+		close(m.dropping)
+	}
+	m.delay, m.dropping = 0, nil
+}
+
+// publish makes all that the member has written visible, the index last. had says that a turn ends.
+func (m *member) publish(ctx context.Context, h *handle, had bool) error {
+	for _, n := range m.otherFiles() {
+		if p := n.pages.Conn(m.view); p != nil && m.engine == dbindex.LMDB && m.storesTo(ctx, n, p) {
+			if err := n.dropPages(ctx, p); err != nil {
+				return err
+			}
+		}
+		if err := n.handOver(ctx); err != nil {
+			return err
+		}
+	}
+	header, err := m.index.readHeader(ctx, 0)
+	complete := had && !header.Locked() && m.view.losses.added.Load() == m.losses
+	if complete && header.Is(m.engine) && h.writable && !m.onlyReads.Load() && m.index.attr().Nlink > 0 {
+		header.SetComplete(true)
+		err = m.writeHeader(ctx, h, header)
+	}
+	return cmp.Or(err, m.index.handOver(ctx))
+}
+
+// storesTo tells whether a user of the database maps another file for writing, as LMDB does with MDB_WRITEMAP.
+func (m *member) storesTo(ctx context.Context, n *inode, p *connPages) bool {
+	return p.MayHaveStores() && slices.ContainsFunc(m.view.heldLocks(m.index.ino), func(l file.Lock) bool {
+		return l.Start == uint64(m.engine) && mayMapForWriting(ctx, l.PID, n.ino)
+	})
+}
+
+// otherFiles gives what the connection has open in the index's directory, which includes the database and its log.
+func (m *member) otherFiles() (files []*inode) {
+	f, dir, open := m.view, m.index.attr().Parent, map[*inode]bool{}
+	f.mu.Lock()
+	for _, h := range f.handles {
+		open[h.inode] = true
+	}
+	f.mu.Unlock()
+	for n := range open {
+		if n.attr().Parent == dir && f.member(n.ino) == nil {
+			files = append(files, n)
+		}
+	}
+	return files
+}

@@ -1,0 +1,60 @@
+package dbindex
+
+import (
+	"bytes"
+	"testing"
+)
+
+func lmdbHeader(version uint32, mutexes ...int) (h Header) {
+	native.PutUint32(h[:], lmdbMagic)
+	native.PutUint32(h[4:], 1<<16|version)
+	for _, at := range mutexes {
+		native.PutUint32(h[at+mutexKindAt:], 0x90)
+	}
+	return h
+}
+
+func TestLayoutsOfLMDB(t *testing.T) {
+	for _, tt := range []struct {
+		version                 uint32
+		readers, writer, commit int
+	}{{1, 8, 64, 48}, {1, 8, 128, 56}, {2, 24, 64, 8}, {2, 24, 128, 8}} {
+		for _, mutex := range []int{tt.readers, tt.writer} {
+			h := lmdbHeader(tt.version, tt.readers, tt.writer)
+			want := h
+			if native.PutUint32(h[mutex:], 1<<30); !h.Movable() || h.Locked() {
+				t.Errorf("%v: the mutex at %d counts as held by a dead thread", tt, mutex)
+			}
+			if native.PutUint32(h[mutex:], 42); !h.Locked() {
+				t.Errorf("%v: the mutex at %d counts as free", tt, mutex)
+			}
+			native.PutUint64(want[tt.commit:], 7)
+			if h.Repair(7); h != want {
+				t.Errorf("%v: the repair gives %x, want %x", tt, h, want)
+			}
+		}
+	}
+	for _, h := range []Header{lmdbHeader(1), lmdbHeader(3, 8, 64)} {
+		if h.Movable() {
+			t.Errorf("%x counts as a known layout", h)
+		}
+	}
+}
+
+func FuzzIndex(f *testing.F) {
+	seed := lmdbHeader(1, 8, 64)
+	f.Add(append(seed[:], "01234567pid\x00"...), uint32(5))
+	f.Fuzz(func(t *testing.T, pages []byte, number uint32) {
+		var h Header
+		copy(h[:], pages)
+		commit, _, _ := h.Meta()
+		if h.Repair(commit); h.Locked() {
+			t.Errorf("%x is locked after its repair", h)
+		}
+		tag, back := Tag(number%Tags), bytes.Clone(pages)
+		tag.Translate(0, back)
+		if tag.Translate(0, back); !bytes.Equal(back, pages) {
+			t.Errorf("there and back gives %x, want %x", back, pages)
+		}
+	})
+}
