@@ -216,6 +216,9 @@ func (n *inode) staysUnclaimed() bool {
 // InUse implements file.ClaimHolder.
 func (c claimHolder) InUse(ino file.Ino) file.Claim {
 	if n := c.fs.open(ino); n != nil {
+		if n.pages.AwaitsResize() {
+			return file.Claim(n.inUse.Load()) | file.ClaimCache
+		}
 		return file.Claim(n.inUse.Load())
 	}
 	return 0
@@ -230,6 +233,9 @@ func (c claimHolder) Recall(ctx context.Context, ino file.Ino, recalled file.Cla
 	}
 	if n := c.fs.open(ino); n != nil && recalled&file.Claim(n.inUse.Load())&file.ClaimCache != 0 {
 		n.followChange(ctx)
+	}
+	if n := c.fs.open(ino); n != nil && recalled&file.ClaimCache != 0 {
+		n.followResize(ctx)
 	}
 	pollUntil(ctx, releaseLag, func() bool { return c.InUse(ino)&recalled&(file.ClaimWrite|file.ClaimExec) == 0 })
 }

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/datafs/internal/marks"
+	"missingos/fs/datafs/internal/pagecache"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -139,6 +140,7 @@ func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fu
 		h.inode.followChange(ctx)
 	}
 	h.keepPages(ctx, a, out)
+	h.inode.noteWriteback()
 	return fuse.OK
 }
 
@@ -372,6 +374,7 @@ func (f *FS) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 	if h.writable {
 		err = h.told(ctx, h.inode.flush(ctx))
 		h.inode.updateOthers(ctx, h.pages)
+		h.inode.updateSizes(ctx, h.pages, pagecache.ForCommits)
 	}
 	return f.status(ctx, cmp.Or(err, h.unlockProcess(ctx, in.LockOwner)))
 }
@@ -385,6 +388,7 @@ func (f *FS) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	f.recent.drop(in.Pid)
 	ctx, stop := f.finishing(h.by, &in.InHeader)
 	defer stop()
+	defer h.inode.updateSizes(ctx, h.pages, pagecache.ForCommits)
 	defer h.inode.updateOthers(ctx, h.pages)
 	return f.status(ctx, h.fsync(ctx, cancel, &in.InHeader))
 }

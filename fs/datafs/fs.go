@@ -104,6 +104,8 @@ type shared struct {
 	inlinePause inlinePause
 	rollbacks   sync.Map // the *rollback.Progress of each directory that this node is rolling back
 
+	askingSizes atomic.Bool // see tendSizes
+
 	cfg        Config
 	reclaiming atomic.Bool   // see keepClaims
 	firstOpen  chan struct{} // wakes tendClaims
@@ -167,7 +169,7 @@ func New(cfg Config) *FS {
 	if cfg.Path != "" {
 		f.pages.root = filepath.Dir(cfg.Path)
 	}
-	cfg.Service.SetKeeper(&f.kernels)
+	cfg.Service.SetKeeper(sizeKeeper{&f.kernels, f})
 	if f.claims != nil {
 		f.claims.SetClaimHolder(claimHolder{f})
 		f.done.Go(func() { f.tendClaims(ctx) })

@@ -23,6 +23,7 @@ type connPages = pagecache.Conn[*FS]
 func (h *handle) pageUse() pagecache.Handle {
 	return pagecache.Handle{
 		Cached: h.isCached(), Bypasses: h.direct, Writes: h.writable, Maps: h.flags&unix.O_ACCMODE == unix.O_RDWR,
+		Reads: h.flags&unix.O_ACCMODE != unix.O_WRONLY && h.flags&fmodeExec == 0, Inherited: h.isInherited(),
 	}
 }
 
@@ -30,6 +31,9 @@ func (h *handle) pageUse() pagecache.Handle {
 func (h *handle) openPagesLocked() {
 	f, n, use := h.view, h.inode, h.pageUse()
 	h.pages = n.pages.Open(f, use, &f.twinStore)
+	if use.Reads && !n.paging.Load() { // a worker asks for the size in a reader's name
+		n.pagedBy.Store(h.by)
+	}
 	_, marked := f.task.Load().inheritedVersion(n.ino)
 	if marked || h.isInherited() && (use.Cached || use.Maps && !f.guest) {
 		n.inheritPagesLocked(h.pages, 0)
@@ -111,7 +115,7 @@ func (h *handle) fillPages(ctx context.Context, in *fuse.ReadIn, dst []byte) (in
 	h.view.member(n.ino).show(off, dst[:got])
 	p.PagesEnd(off + int64(got))
 	p.Twins.Gave(off, dst[:got], p.NeedsTwins() || p.Mappable() && (races || !n.buffersAlone()))
-	if p.Outdated() { // until its first page, nobody has told this kernel of a new size
+	if p.Outdated() { // until its first page, not every change has reached this kernel
 		n.catchUpLater(p)
 	}
 	return got, nil
@@ -213,6 +217,9 @@ func (n *inode) truncated(ctx context.Context, view *FS, a file.Attr) file.Attr 
 func (n *inode) setLastLocked(a file.Attr) {
 	if a.Version != n.last.Version && a.Revision().SameBytes(n.last.Revision()) { // a compaction
 		n.advancePagesLocked(n.last.Version, a.Version)
+	}
+	if a.Size != n.last.Size {
+		n.pages.Resized(a.Version)
 	}
 	n.last = a
 	n.pages.Saw(a.Version)

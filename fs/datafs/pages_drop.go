@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"missingos/fs/datafs/internal/kernelcache"
+	"missingos/fs/datafs/internal/pagecache"
 	"missingos/srv/dc"
 )
 
@@ -39,6 +40,7 @@ func (n *inode) updateOwn(ctx context.Context, by *connPages) {
 // updateOthers is afterChange for all connections but by, whose caller may hold pages.
 func (n *inode) updateOthers(ctx context.Context, by *connPages) {
 	n.awaitEach(ctx, by, n.pages.Outdated(by), n.catchUp)
+	n.updateSizes(ctx, by, pagecache.ForWrites)
 }
 
 // collectStores has all connections but by, which may be nil, write back what they have stored through mappings. It
@@ -222,6 +224,7 @@ func (n *inode) dropAllPages(ctx context.Context) (err error) {
 // of files whose claim stays lost: this node would not hear of a change, and splice(2) asks nobody. Files that a
 // process has mapped keep theirs, or programs would fault on their libraries during an outage.
 func (f *FS) tendPages(files []*inode) {
+	f.tendSizes(files)
 	var unclaimed []*inode
 	for _, n := range files {
 		n.catchUpLater(n.pages.LackingWrites()...)

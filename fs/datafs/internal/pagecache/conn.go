@@ -18,6 +18,9 @@ type Conn[K comparable] struct {
 
 	handles, cached, writers, bypassingWriters, maps int // see Handle
 
+	reading   int  // handles that can read
+	inherited bool // one is from an earlier daemon, and no period has begun since
+
 	follows bool   // it has used pages, so a mapping may exist, and every change must reach it
 	changes uint64 // counts the changes of this node that did not go through its pages
 	has     State  // its pages and size lack nothing of this

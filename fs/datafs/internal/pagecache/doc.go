@@ -9,7 +9,7 @@
 // If the caller drops what it is told to, these hold (docs/design/mount.md#pages):
 //
 //  1. When a change returns, no connection has a page that lacks it, and each that has used pages has the new size.
-//     Mappings and splice(2) use both without asking.
+//     Mappings and splice(2) use both without asking. Other readers get the size within a budget (sizes.go).
 //  2. A connection with cached handles hears of new attributes only after its old pages are gone (drop.go).
 //  3. A page that is written back undoes no write of somebody else: it has a twin, or was dropped before that write.
 //  4. Two connections must not store to the same bytes between their drops (stores.go).

@@ -14,6 +14,8 @@ type File[K comparable] struct {
 	version uint64     // the latest that the node has heard of
 	shared  bool       // there is a writer that belongs to no connection of this node
 	remote  int        // drops under way that follow another node's change
+
+	sizes
 }
 
 // A Handle says how an open file description uses the pages.
@@ -22,6 +24,9 @@ type Handle struct {
 	Bypasses bool // its reads and writes do not use them; mappings and splice(2) still do
 	Writes   bool
 	Maps     bool // it is open for reading and writing, which a shared writable mapping needs
+
+	Reads     bool
+	Inherited bool // an earlier daemon has opened it
 }
 
 // Open notes a new handle, and gives its connection. Unless the open is followed by [Conn.Keep], it drops the pages.
@@ -38,6 +43,7 @@ func (f *File[K]) Open(key K, h Handle, store *twins.Store) *Conn[K] {
 		c.grew = false
 		c.fills++
 	}
+	c.inherited = c.inherited || h.Inherited
 	c.countLocked(h, 1)
 	return c
 }
@@ -58,6 +64,9 @@ func (c *Conn[K]) countLocked(h Handle, change int) {
 	c.handles += change
 	if h.Cached {
 		c.cached += change
+	}
+	if h.Reads {
+		c.reading += change
 	}
 	if h.Writes {
 		c.writers += change
