@@ -6,7 +6,6 @@ import (
 	"errors"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -25,127 +24,10 @@ import (
 //  3. Its processes work, at no cost, until another member asks.
 //  4. It drops the pages, publishes the database's other files, then the index with the mark, and unlocks.
 const (
-	leastTurn = 30 * time.Millisecond // so that a transaction gets done in one
-	faultWait = 4 * time.Millisecond  // see admit; it grows with each drop that a fault has made useless
+	leastTurn  = 30 * time.Millisecond // so that a transaction gets done in one
+	writerTurn = 10 * leastTurn        // while SQLite has an exclusive lock, for which the others would only wait
+	faultWait  = 4 * time.Millisecond  // see admit; it grows with each drop that a fault has made useless
 )
-
-// A member is one connection's part in a database.
-type member struct {
-	view   *FS
-	index  *inode
-	pages  *connPages
-	engine dbindex.Engine
-	name   string
-	owner  uint64 // of its locks
-	tag    dbindex.Tag
-	alone  bool // it cannot take turns
-
-	life context.Context
-	end  context.CancelFunc
-
-	recalled  atomic.Bool
-	onlyReads atomic.Bool // this turn began without a handle that can write
-	damaged   atomic.Bool // and so the index could not be repaired
-
-	step   chan struct{} // holds a token while a turn begins or ends, and guards the next two
-	began  time.Time
-	losses uint64 // losses.added at that time
-
-	mu       sync.Mutex
-	hasTurn  bool
-	filled   bool          // the kernel has got pages since the last drop began
-	delay    time.Duration // for faults during that drop; 0 unless the turn is to end
-	dropping chan struct{} // closed when its outcome is known; nil outside drops
-}
-
-// savedMember is a member for the next daemon.
-type savedMember struct {
-	Engine, Owner               uint64
-	Name                        []byte
-	Tag                         uint32 `json:",omitempty"`
-	HasTurn, OnlyReads, Damaged bool   `json:",omitempty"`
-}
-
-func (h *handle) newMember(s savedMember) *member {
-	m := &member{
-		view: h.view, index: h.inode, pages: h.pages, step: make(chan struct{}, 1), hasTurn: s.HasTurn,
-		engine: dbindex.Engine(s.Engine), name: string(s.Name), owner: s.Owner, tag: dbindex.Tag(s.Tag),
-	}
-	m.life, m.end = context.WithCancel(context.Background())
-	m.onlyReads.Store(s.OnlyReads)
-	m.damaged.Store(s.Damaged)
-	return m
-}
-
-// suspendMembers stops the connection's members, which keep their locks.
-func (f *FS) suspendMembers() map[file.Ino]savedMember {
-	saved := map[file.Ino]savedMember{}
-	for _, stored := range f.members.Range {
-		if m, ok := stored.(*member); ok {
-			had := m.stop()
-			saved[m.index.ino] = savedMember{
-				uint64(m.engine), m.owner, []byte(m.name), uint32(m.tag), had, m.onlyReads.Load(), m.damaged.Load(),
-			}
-		}
-	}
-	return saved
-}
-
-// resumeMember follows the resumption of a handle that holds locks.
-func (h *handle) resumeMember(service Resumer, saved map[file.Ino]savedMember) {
-	s, was := saved[h.inode.ino]
-	if h.noMember.Store(!was); was && service.ResumeLocks(h.inode.allOf(s.Owner, false)) {
-		h.view.members.LoadOrStore(h.inode.ino, h.newMember(s))
-	}
-}
-
-// stop lets no turn begin or end any more, and tells whether the member has it.
-func (m *member) stop() bool {
-	m.end()
-	m.step <- struct{}{}
-	defer func() { <-m.step }()
-	return !m.lacksTurn()
-}
-
-func (m *member) lock(start, end uint64) file.Lock {
-	return file.Lock{Ino: m.index.ino, Owner: m.owner, Start: start, End: end, Exclusive: true}
-}
-
-// lacksTurn tells that the kernel has no pages but those that wait for the turn, as a drop would. m may be nil.
-func (m *member) lacksTurn() bool {
-	if m == nil {
-		return false
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return !m.hasTurn
-}
-
-// user gives a handle through which the connection has locked the index, if possible one that can write; or nil.
-func (m *member) user() (user *handle) {
-	m.index.mu.Lock()
-	defer m.index.mu.Unlock()
-	for all, h := range m.index.owners {
-		if h.view == m.view && (user == nil || h.writable) && m.view.cfg.Service.Holds(all) {
-			user = h
-		}
-	}
-	return user
-}
-
-// asOpener does something through h outside any request.
-func (h *handle) asOpener(do func(context.Context) error) error {
-	header := h.by.header
-	header.Unique = 0
-	if h.inode.unloaded.Load() {
-		if err := h.load(); err != nil {
-			return err
-		}
-	}
-	ctx, stop := h.view.finishing(h.by, &header)
-	defer stop()
-	return do(ctx)
-}
 
 // awaitTurn comes before a read. A fault that fails is a SIGBUS, so it waits for as long as h keeps its locks.
 func (h *handle) awaitTurn(cancel <-chan struct{}, in *fuse.ReadIn) fuse.Status {
@@ -324,8 +206,10 @@ func (m *member) endTurn(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+	retry.Sleep(m.life, leastTurn-time.Since(m.began))
+	pollUntil(m.life, writerTurn-time.Since(m.began), func() bool { return !m.writes() })
 	h, had := m.user(), !m.lacksTurn()
-	if retry.Sleep(m.life, leastTurn-time.Since(m.began)); h == nil || m.life.Err() != nil {
+	if h == nil || m.life.Err() != nil {
 		return nil
 	}
 	if err := m.withdrawPages(ctx); err != nil {
@@ -335,6 +219,17 @@ func (m *member) endTurn(ctx context.Context) error {
 		return err
 	}
 	return m.view.cfg.Service.Unlock(ctx, m.lock(turnByte, turnByte))
+}
+
+// writes tells whether a process of the connection has one of SQLite's exclusive locks.
+func (m *member) writes() bool {
+	n := m.index
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return m.engine == dbindex.SQLite && slices.ContainsFunc(m.view.heldLocks(n.ino), func(l file.Lock) bool {
+		h := n.owners[n.allOf(l.Owner, l.Flock)]
+		return l.Exclusive && h != nil && h.view == m.view
+	})
 }
 
 // withdrawPages drops the pages until no fault has brought one back, and no mutex in them is held.
@@ -409,27 +304,4 @@ func (m *member) publish(ctx context.Context, h *handle, had bool) error {
 		err = m.writeHeader(ctx, h, header)
 	}
 	return cmp.Or(err, m.index.handOver(ctx))
-}
-
-// storesTo tells whether a user of the database maps another file for writing, as LMDB does with MDB_WRITEMAP.
-func (m *member) storesTo(ctx context.Context, n *inode, p *connPages) bool {
-	return p.MayHaveStores() && slices.ContainsFunc(m.view.heldLocks(m.index.ino), func(l file.Lock) bool {
-		return l.Start == uint64(m.engine) && mayMapForWriting(ctx, l.PID, n.ino)
-	})
-}
-
-// otherFiles gives what the connection has open in the index's directory, which includes the database and its log.
-func (m *member) otherFiles() (files []*inode) {
-	f, dir, open := m.view, m.index.attr().Parent, map[*inode]bool{}
-	f.mu.Lock()
-	for _, h := range f.handles {
-		open[h.inode] = true
-	}
-	f.mu.Unlock()
-	for n := range open {
-		if n.attr().Parent == dir && f.member(n.ino) == nil {
-			files = append(files, n)
-		}
-	}
-	return files
 }

@@ -14,7 +14,7 @@ func TestARollingUpgradeKeepsOpenFilesLocksAndTasks(t *testing.T) {
 	if os.Geteuid() != 0 {
 		need.Missing(t, "root")
 	}
-	need.Program(t, "/usr/bin/python3", "mkfs.ext4", "ssh", "ssh-keygen")
+	need.Program(t, "/usr/bin/python3", "mkfs.ext4", "ssh", "ssh-keygen", "sqlite3")
 	c := newCluster(t)
 	first, second, third := c.nodes[0], c.nodes[1], c.nodes[2]
 	db := c.startDatabase(third)
@@ -45,6 +45,9 @@ func TestARollingUpgradeKeepsOpenFilesLocksAndTasks(t *testing.T) {
 	}
 	c.output(newVersion, "upgrade", "finalize")
 	allGoOn("finalized")
+	for _, h := range holders { // whichever release has opened a database, another node can read it now
+		h.shell(fmt.Sprintf(`test $(sqlite3 data/$name/db .dump | grep -c ^INSERT) = %d`, h.round))
+	}
 
 	// On another node the server has only what was stored, and recovers from its log.
 	acknowledged := db.stopLoad()
