@@ -100,7 +100,7 @@ func (m *member) beginTurn(ctx context.Context) error {
 	select {
 	case m.step <- struct{}{}:
 		defer func() { <-m.step }()
-	case <-ctx.Done():
+	case <-time.After(leastTurn): // another fault may have begun the turn, whose end waits for the caller's page
 		return ctx.Err()
 	}
 	if err := m.life.Err(); err != nil || !m.lacksTurn() {
