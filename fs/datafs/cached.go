@@ -98,6 +98,9 @@ func (h *handle) beforeRead(ctx context.Context, thread uint32) error {
 	if err := h.view.beforeAttributes(ctx, n); err != nil || h.direct || p.Has(p.Present()) {
 		return err
 	}
+	if n.fs.skipsFlush.Load() {
+		return n.catchUp(ctx, p)
+	}
 	// This cannot wait long: lseek(2) holds the inode's lock during the check, and before Linux 5.16 the drop can need
 	// that lock. Then the kernel's check of mtime has to do.
 	ctx, cancel := context.WithTimeout(ctx, dropWithin)
