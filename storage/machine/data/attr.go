@@ -114,11 +114,8 @@ func (o *operation) truncate(in *command.DataInode, size int64) (more bool) {
 		o.cutInline(in, size)
 	}
 	o.changes.modified(file.ChangeWrite, in)
-	removed := file.Range{From: size, To: size}
-	if size < in.Size { // with the bytes beyond the old end that some node may still have in its buffer
-		removed.To = file.MaxFileBytes
-	}
-	o.nextVersion(in, removed)
+	// Some node may still have bytes beyond the old end in its buffer, also if the file does not shrink.
+	o.nextVersion(in, file.Range{From: size, To: file.MaxFileBytes})
 	in.Size = size
 	in.Mtime, in.Ctime = o.now, o.now
 	if o.who.GetUid() != 0 {
