@@ -80,6 +80,20 @@ func orderedWithWrites(c *command.DataCommand) (ino file.Ino, content bool) {
 	return 0, false
 }
 
+// afterWrites replicates c once other nodes have published what they wrote to its file.
+func (s *Service) afterWrites(
+	ctx context.Context, r replica.Replica, h *dcpb.Header, c *command.DataCommand,
+) (*command.DataResult, error) {
+	if set := c.GetSetAttr(); set != nil && set.Size != nil {
+		// SetAttr has already waited for the nodes that claim the file for a new leader or to end a delegation.
+		defer s.leases(r.Group()).BeginTruncation(file.Ino(set.Ino))()
+	}
+	if err := s.beforeChange(ctx, r, h, c); err != nil {
+		return nil, err
+	}
+	return s.withRoom(ctx, r, h, c)
+}
+
 // beforeChange has other nodes publish what they wrote to c's file, and refuses to truncate a running program.
 func (s *Service) beforeChange(ctx context.Context, r replica.Replica, h *dcpb.Header, c *command.DataCommand) error {
 	ino, content := orderedWithWrites(c)

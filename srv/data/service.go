@@ -251,10 +251,7 @@ func (s *Service) change(ctx context.Context, op string, h *dcpb.Header, now int
 		return nil, err
 	}
 	c.Caller, c.Now = who, now
-	if err := s.beforeChange(ctx, r, h, c); err != nil {
-		return nil, err
-	}
-	res, err := s.withRoom(ctx, r, h, c)
+	res, err := s.afterWrites(ctx, r, h, c)
 	if err != nil {
 		return nil, err
 	}

@@ -14,6 +14,8 @@ type fileClaims struct {
 	holders []*claim
 	turn    chan struct{} // holds a token while a request recalls conflicting claims; requests queue for it
 	queued  int           // requests that have the turn or wait for it
+
+	truncations []chan struct{} // under way; each is closed at its end
 }
 
 // A claim is what one connection has claimed of one file.
@@ -69,6 +71,15 @@ func (c *Conn) Claim(ctx context.Context, node dc.NodeID, ino file.Ino, want fil
 	}
 	for {
 		t.mu.Lock()
+		if f := t.claims[ino]; f != nil && len(f.truncations) > 0 && want&file.ClaimBuffer != 0 &&
+			!t.buffersLocked(node, ino) { // a holder may need its claim again in order to publish
+			ended := f.truncations[0]
+			t.mu.Unlock()
+			if err := awaitClosed(ctx, ended, "a truncation of the file"); err != nil {
+				return 0, err
+			}
+			continue
+		}
 		if t.othersLocked(node, ino)&conflicts == 0 {
 			defer t.mu.Unlock()
 			if reclaim { // a node that got a conflicting claim meanwhile would use it for one open after another
@@ -96,9 +107,7 @@ func (c *Conn) ClaimNew(node dc.NodeID, ino file.Ino, want file.Claim) (serial u
 // BeforeChange recalls the claims that conflict with a change by node, which needs want for it but is granted nothing.
 func (t *Table) BeforeChange(ctx context.Context, node dc.NodeID, ino file.Ino, want file.Claim) error {
 	t.mu.Lock()
-	buffers := slices.ContainsFunc(t.holdersLocked(ino), func(h *claim) bool {
-		return h.conn.claims.node == node && h.modes&file.ClaimBuffer != 0
-	})
+	buffers := t.buffersLocked(node, ino)
 	t.mu.Unlock()
 	if !buffers {
 		if err := t.AwaitReclaims(ctx); err != nil {
@@ -106,6 +115,28 @@ func (t *Table) BeforeChange(ctx context.Context, node dc.NodeID, ino file.Ino, 
 		}
 	}
 	return t.clear(ctx, node, ino, want.Conflicts())
+}
+
+func (t *Table) buffersLocked(node dc.NodeID, ino file.Ino) bool {
+	return slices.ContainsFunc(t.holdersLocked(ino), func(h *claim) bool {
+		return h.conn.claims.node == node && h.modes&file.ClaimBuffer != 0
+	})
+}
+
+// BeginTruncation comes before BeforeChange, and lets no further node get file.ClaimBuffer until end is called. A
+// mapped page that such a node buffered would bring back the bytes that are cut off.
+func (t *Table) BeginTruncation(ino file.Ino) (end func()) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	f, ended := t.fileLocked(ino), make(chan struct{})
+	f.truncations = append(f.truncations, ended)
+	return func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		f.truncations = slices.DeleteFunc(f.truncations, func(c chan struct{}) bool { return c == ended })
+		close(ended)
+		t.tidyLocked(ino)
+	}
 }
 
 // AfterChange waits until the other nodes that cache a file's content have heard that node changed it, or ctx ends.
@@ -217,7 +248,7 @@ func (t *Table) fileLocked(ino file.Ino) *fileClaims {
 }
 
 func (t *Table) tidyLocked(ino file.Ino) {
-	if f := t.claims[ino]; len(f.holders) == 0 && f.queued == 0 {
+	if f := t.claims[ino]; len(f.holders) == 0 && f.queued == 0 && len(f.truncations) == 0 {
 		delete(t.claims, ino)
 	}
 }

@@ -177,3 +177,17 @@ func TestANodeThatHasToPublishDoesNotQueueBehindThoseWhoWaitForIt(t *testing.T) 
 		c.want(publish, nil)
 	})
 }
+
+func TestNoFurtherNodeBuffersWritesDuringATruncation(t *testing.T) {
+	withClaimants(t, func(c claimants) {
+		c.pass(1, 2)
+		end := c.table.BeginTruncation(claimed)
+		c.want(c.claim(2, file.ClaimCache, false), nil)
+		writer := c.claim(2, file.ClaimBuffer, true)
+		c.want(writer, errWaiting)
+		end()
+		c.want(writer, nil)
+		defer c.table.BeginTruncation(claimed)()
+		c.want(c.claim(2, file.ClaimBuffer, true), nil)
+	})
+}
