@@ -202,15 +202,18 @@ func (n *inode) beforeTruncate(ctx context.Context, view *FS) {
 // truncated follows that change, which made a, and gives the attributes for its answer.
 func (n *inode) truncated(ctx context.Context, view *FS, a file.Attr) file.Attr {
 	view.task.Load().madeVersion(n.ino, a.Version)
-	p := n.pages.Conn(view)
+	p, now := n.pages.Conn(view), view.saw(a)
 	if p != nil {
 		p.Twins.Zeroed(a.Size, file.MaxFileBytes)
 		p.Truncated(a.Version, a.Size)
+		if now.Size > a.Size { // the kernel cuts its pages at the size in the answer; a drop brings the later one
+			now.Size = a.Size
+			p.Refused()
+		}
 		n.recordPages()
 	}
-	a = view.saw(a)
 	n.updateOthers(ctx, p) // this kernel writes no page back before it has the answer
-	return a
+	return now
 }
 
 // setLastLocked takes in the file's latest attributes.
