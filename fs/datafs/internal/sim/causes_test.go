@@ -49,12 +49,34 @@ func (m *model) explains(earlier, c *call) bool {
 	case appendTo: // its outcome may be unknown
 		return c.status != stale && m.disturbed(earlier.began, min(c.ended, m.published[earlier]))
 	case pwrite, store:
+		if c.kind == writeBack && c.status != stale && m.clashes(earlier, c) {
+			return true
+		}
 		until := min(c.ended, m.published[earlier])
 		return m.disturbed(earlier.began, until) && slices.ContainsFunc(m.changes, func(rival *call) bool {
-			return rival.kernel.node != c.kernel.node && rival.began < until && m.mayConflict(earlier, rival)
+			// A truncation that has failed may still take effect, at a time that its node does not know.
+			foreign := rival.kernel.node != c.kernel.node || rival.kind == truncate && rival.failed()
+			return foreign && rival.began < until && m.mayConflict(earlier, rival)
 		})
 	}
 	return false
+}
+
+// clashes tells whether a write-back has a store to a cell that somebody else has changed unseen, on a node where two
+// connections store to the file.
+func (m *model) clashes(own, page *call) bool {
+	if own.kernel != page.kernel || own.kind != store || own.writtenBack < page.began {
+		return false
+	}
+	raced, shared := false, false
+	for _, rival := range m.changes {
+		if rival.began < page.ended {
+			sets, _ := onContent(own.from, 0)(rival)
+			raced = raced || sets && rival != own && !m.precedes(rival, own) && !m.precedes(own, rival)
+			shared = shared || rival.kind == store && rival.kernel != own.kernel && rival.kernel.node == own.kernel.node
+		}
+	}
+	return raced && shared
 }
 
 // mayConflict tells whether another node's change can be a reason to drop c.

@@ -48,7 +48,7 @@ type holder struct {
 }
 
 func (h holder) run(ctx context.Context, d *dice) (err error) {
-	for step := 1; step <= 2*steps && err == nil; step++ {
+	for step := 1; step <= 2*h.plan.steps && err == nil; step++ {
 		h.plan.think(d)
 		switch c := (call{kind: pick(d, pwrite, pwrite, fsync, read), value: value(step)}); c.kind {
 		case pwrite:
@@ -69,7 +69,7 @@ func (h holder) run(ctx context.Context, d *dice) (err error) {
 
 // try makes a call. During a fault that may fail with an error after which nothing is lost.
 func (h holder) try(ctx context.Context, what string, do func(context.Context) error) (done bool, _ error) {
-	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+	ctx, cancel := context.WithTimeout(ctx, pick(h.delays, dc.OpTimeout/50, dc.OpTimeout/20, dc.OpTimeout))
 	defer cancel()
 	began := h.history.now()
 	err := do(ctx)

@@ -189,11 +189,14 @@ func (d *descriptor) sendWrite(off int64, data []byte, flags uint32) fuse.Status
 		InHeader: d.header(opWrite, d.pid), Fh: d.fh, Offset: uint64(off), Size: uint32(len(data)),
 		WriteFlags: flags, Flags: d.flags,
 	}
+	interrupt := make(chan struct{})
 	if flags == fuse.WRITE_CACHE {
 		in.Pid, in.Flags = 0, 0
+	} else if fault, _ := d.links[d.node].state(); fault == signals {
+		defer time.AfterFunc(d.delays.upTo(3*time.Millisecond), func() { close(interrupt) }).Stop()
 	}
 	return d.request(func() fuse.Status {
-		_, st := d.fs.Write(nil, &in, data)
+		_, st := d.fs.Write(interrupt, &in, data)
 		return st
 	})
 }

@@ -61,7 +61,7 @@ func (m *model) acknowledged(change *call) moment {
 		if c.descriptor != change.descriptor {
 			continue
 		}
-		if c.kind == unlock && c.status.Ok() && locked && c.began > change.ended && change.kind != store {
+		if c.kind == unlock && c.status.Ok() && locked && c.began > change.ended {
 			at = min(at, c.ended)
 		}
 		if c.kind == lock || c.kind == unlock {

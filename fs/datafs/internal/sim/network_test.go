@@ -19,15 +19,34 @@ type faultKind string
 const (
 	healthy      faultKind = ""
 	cut          faultKind = "cut"           // a node's calls fail, and its streams are silent
-	slowReturn   faultKind = "slow return"   // a cut, after which the node gets no claims for a while
 	noClaims     faultKind = "no claims"     // its requests for claims fail
 	silence      faultKind = "silence"       // only its streams are silent, so it loses its leases and claims
-	lostReplies  faultKind = "lost replies"  // its changes are applied and not answered; a cut may follow
-	lateRequests faultKind = "late requests" // its changes arrive seconds later; a cut may follow
+	lostReplies  faultKind = "lost replies"  // its changes are applied and not answered
+	lostRequests faultKind = "lost requests" // they do not arrive
+	lateRequests faultKind = "late requests" // they arrive seconds later
+	signals      faultKind = "signals"       // its writes are interrupted
 	newLeader    faultKind = "new leader"    // who knows of no claims
 )
 
-var faultKinds = []faultKind{cut, slowReturn, slowReturn, silence, lostReplies, lostReplies, lateRequests, newLeader}
+// An outage is faults that follow each other.
+type outage []faultKind
+
+var outages = []outage{
+	{cut},
+	{cut, noClaims},
+	{cut, noClaims},
+	{silence},
+	{silence, noClaims},
+	{newLeader},
+	{newLeader, noClaims},
+	{signals},
+	{lostReplies},
+	{lostReplies, cut},
+	{lostReplies, lostRequests, cut},
+	{lostReplies, lostRequests, newLeader},
+	{lateRequests},
+	{lateRequests, cut},
+}
 
 const maxLateness = 15 * time.Second
 
@@ -49,35 +68,39 @@ func (l *link) state() (_ faultKind, left time.Duration) {
 	return l.fault, left
 }
 
-// disturb causes faults on one node until ctx ends.
+// disturb causes outages on one node until ctx ends.
 func (w *world) disturb(ctx context.Context, d *dice, node dc.NodeID) {
-	impose := func(fault faultKind, length time.Duration) {
-		w.history.fault(length)
-		w.history.note(node.String(), "FAULT %s for %v", fault, length)
-		l := &w.links[node]
-		l.mu.Lock()
-		l.fault, l.until = fault, time.Now().Add(length)
-		l.mu.Unlock()
-		time.Sleep(length)
-	}
-	length := func() time.Duration { return d.upTo(pick(d, dc.OpTimeout/2, dc.OpTimeout, 3*dc.OpTimeout)) }
-	for len(w.plan.faults) > 0 && retry.Sleep(ctx, d.upTo(3*w.plan.pause)) {
-		switch fault := pick(d, w.plan.faults...); fault {
-		case newLeader:
-			w.cluster.Meta.Resign()
-			impose(fault, d.upTo(time.Second))
-			w.cluster.Meta.Lead()
-		case slowReturn:
-			impose(cut, length())
-			impose(noClaims, dc.OpTimeout+length())
-		case lostReplies, lateRequests:
-			if impose(fault, length()); d.oneIn(2) {
-				impose(cut, length())
+	for len(w.plan.outages) > 0 && retry.Sleep(ctx, d.upTo(2*w.plan.pause)) {
+		for _, fault := range pick(d, w.plan.outages...) {
+			length := d.upTo(dc.OpTimeout)
+			switch fault {
+			case newLeader:
+				length /= 10
+			case noClaims, lostRequests: // shorter ones are only delays
+				length += pick(d, dc.OpTimeout, 2*dc.OpTimeout)
+			default:
+				length += pick(d, 0, 0, dc.OpTimeout)
 			}
-		default:
-			impose(fault, length())
+			w.impose(node, fault, length)
 		}
 	}
+}
+
+func (w *world) impose(node dc.NodeID, fault faultKind, length time.Duration) {
+	w.history.fault(length)
+	w.history.note(node.String(), "FAULT %s for %v", fault, length)
+	l := &w.links[node]
+	l.mu.Lock()
+	l.fault, l.until = fault, time.Now().Add(length)
+	l.mu.Unlock()
+	if fault == newLeader {
+		w.electing <- struct{}{}
+		defer func() { <-w.electing }()
+		w.cluster.Meta.Resign()
+		defer w.cluster.Meta.Lead()
+	}
+	w.noteFault()
+	time.Sleep(length)
 }
 
 // A line is a connection from a node, with that node's faults.
@@ -101,7 +124,7 @@ func (l line) Invoke(ctx context.Context, method string, args, reply any, opts .
 	}
 	unheard := func() proto.Message { return reply.(proto.Message).ProtoReflect().New().Interface() }
 	switch fault, _ := l.links[l.from].state(); {
-	case fault == cut, fault == noClaims && name == "Claim":
+	case fault == cut, fault == noClaims && name == "Claim", fault == lostRequests && changes:
 	case fault == lostReplies && changes:
 		_ = deliver(ctx, args, unheard())
 	case fault == lateRequests && changes:

@@ -12,10 +12,7 @@ import (
 	"missingos/srv/dc"
 )
 
-const (
-	nodes = 3
-	steps = 24 // of each process; all values must fit into a byte
-)
+const nodes = 3
 
 // dice is a source of choices that is safe for concurrent use.
 type dice struct {
@@ -50,7 +47,8 @@ type plan struct {
 	appends   bool // behind those cells; otherwise the file may be truncated
 	lockFlags uint32
 	pause     time.Duration // the longest between two calls of a process
-	faults    []faultKind
+	steps     int           // of each process; all values must fit into a byte
+	outages   []outage
 	roles     []role
 }
 
@@ -58,19 +56,23 @@ type plan struct {
 type role struct {
 	node  dc.NodeID
 	task  bool
+	late  bool   // it starts with the first fault, so that another node has had the file to itself
 	calls []kind // to choose from
 }
 
 func newPlan(d *dice) plan {
 	p := plan{
 		disk: d.oneIn(12), cells: pick(d, 3, 4, 6, 11), appends: d.oneIn(4), lockFlags: pick[uint32](d, 0, fuse.LK_FLOCK),
-		pause: pick(d, time.Second, 4*time.Second, 8*time.Second),
+		pause: pick(d, time.Second, 4*time.Second, 8*time.Second), steps: pick(d, 8, 12, 24),
 	}
-	for range d.below(4) {
-		p.faults = append(p.faults, pick(d, faultKinds...))
+	for range pick(d, 0, 1, 1, 2, 3) {
+		p.outages = append(p.outages, pick(d, outages...))
 	}
-	if len(p.faults) == 0 {
-		p.pause = pick(d, time.Millisecond, 20*time.Millisecond, time.Second)
+	if p.disk { // an idle holder gives up its claim after a second
+		p.pause, p.steps = time.Second, 32
+	}
+	if len(p.outages) == 0 {
+		p.disk, p.steps, p.pause = false, 32, pick(d, time.Millisecond, 20*time.Millisecond, time.Second)
 	}
 	resize := truncate
 	if p.appends {
@@ -85,11 +87,13 @@ func newPlan(d *dice) plan {
 	if p.appends {
 		calls = append(calls, appendTo, appendTo)
 	}
+	alone := len(p.outages) > 0 && d.oneIn(2)
 	for i := range 2 + d.below(3) {
 		r := role{node: dc.NodeID(nodes - i), task: d.oneIn(3) && os.Geteuid() == 0} // only root drops a task's pages
 		if i >= 2 {
 			r.node = dc.NodeID(1 + d.below(nodes))
 		}
+		r.late = alone && r.node != nodes
 		r.calls = append(slices.DeleteFunc(slices.Clone(calls), func(kind) bool { return d.oneIn(3) }), read)
 		p.roles = append(p.roles, r)
 	}
@@ -107,7 +111,7 @@ func (p *plan) maxCells() int {
 // maxBytes is more than the file can ever have.
 func (p *plan) maxBytes() int64 {
 	if p.appends {
-		return int64(p.cells+steps*len(p.roles)+1) * cellBytes
+		return int64(p.cells+p.steps*len(p.roles)+1) * cellBytes
 	}
 	return int64(p.maxCells()+1) * cellBytes
 }

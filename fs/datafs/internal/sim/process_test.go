@@ -18,11 +18,13 @@ type process struct {
 	locked bool
 }
 
-func (p *process) run(d *dice, calls []kind) {
-	d.sleep(pick(d, 1, 3*p.plan.pause))
-	for range steps {
+func (p *process) run(d *dice, r role) {
+	if r.late {
+		<-p.firstFault
+	}
+	for range p.plan.steps {
 		p.plan.think(d)
-		c := &call{kind: pick(d, calls...)}
+		c := &call{kind: pick(d, r.calls...)}
 		modes := []uint32{unix.O_RDWR, unix.O_WRONLY, unix.O_RDWR | unix.O_APPEND}
 		switch c.kind {
 		case pwrite:

@@ -20,12 +20,16 @@ const (
 	maxFailures = 20
 )
 
-func TestRandomCallsUnderFaults(t *testing.T) {
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // in virtual time, two goroutines are rarely ready at once
-	defer debug.SetGCPercent(debug.SetGCPercent(800))
+func TestMain(m *testing.M) {
+	runtime.GOMAXPROCS(1) // in virtual time, two goroutines are rarely ready at once
+	debug.SetGCPercent(800)
 	if unix.Access("/dev/shm", unix.W_OK) == nil { // the block stores sync their files
-		t.Setenv("TMPDIR", "/dev/shm")
+		_ = os.Setenv("TMPDIR", "/dev/shm")
 	}
+	m.Run()
+}
+
+func TestRandomCallsUnderFaults(t *testing.T) {
 	failures, failFast := 0, flag.Lookup("test.failfast").Value.String() == "true"
 	try := func(seed uint64) {
 		if !t.Run(fmt.Sprint(seed), func(t *testing.T) { synctest.Test(t, func(t *testing.T) { run(t, seed) }) }) {
@@ -66,15 +70,13 @@ func searchTime(t *testing.T) time.Duration {
 }
 
 func run(t *testing.T, seed uint64) {
-	t.Cleanup(func() { time.Sleep(time.Minute) }) // the clock stops with the test, and the network may still be waiting
 	d := newDice(seed)
-	w := newWorld(t, d)
+	w := newWorld(t, newPlan(d), d)
 	var err error
 	if w.plan.disk {
 		err = w.useDisk(d)
 	} else {
-		w.useFile(d)
-		err = check(w.history, w.plan)
+		err = w.useFile(d)
 	}
 	if err != nil {
 		t.Errorf("%v\n\nplan: %+v\n%vrepeat it with DC_SIM_SEED=%d and -count 20", err, w.plan, w.history, seed)

@@ -25,25 +25,32 @@ import (
 
 // A world is the cluster of one run. There is one at a time, since it replaces the variables of package host.
 type world struct {
-	t       *testing.T
-	plan    plan
-	history *history
-	delays  *dice
-	dir     string // in the place of /proc
-	cluster *datatest.Cluster
-	links   [nodes + 1]link
-	kernels map[string]*kernel
-	ino     file.Ino
+	t         *testing.T
+	plan      plan
+	history   *history
+	delays    *dice
+	dir       string // in the place of /proc
+	cluster   *datatest.Cluster
+	links     [nodes + 1]link
+	kernels   map[string]*kernel
+	ino       file.Ino
+	processes int
+
+	firstFault chan struct{} // closed by noteFault
+	noteFault  func()
+	electing   chan struct{} // holds a token while there is no leader
 
 	running sync.WaitGroup // processes and their releases
 	late    sync.WaitGroup // requests
 }
 
-func newWorld(t *testing.T, d *dice) *world {
+func newWorld(t *testing.T, p plan, d *dice) *world {
+	t.Cleanup(func() { time.Sleep(time.Minute) }) // the clock stops with the test, and the network may still be waiting
 	w := &world{
-		t: t, plan: newPlan(d), history: &history{start: time.Now()}, delays: d.split(), dir: t.TempDir(),
-		kernels: map[string]*kernel{},
+		t: t, plan: p, history: &history{start: time.Now()}, delays: d.split(), dir: t.TempDir(),
+		kernels: map[string]*kernel{}, firstFault: make(chan struct{}), electing: make(chan struct{}, 1),
 	}
+	w.noteFault = sync.OnceFunc(func() { close(w.firstFault) })
 	proc, err := procfs.NewFS(w.dir)
 	w.must(err)
 	host.Open, host.Processes = w.openInMount, proc.AllProcs
@@ -125,27 +132,45 @@ func (w *world) withFaults(d *dice, victims ...dc.NodeID) {
 	time.Sleep(recovery)
 }
 
-// useFile makes a file, runs the plan's processes on it, and at last reads it on each node.
-func (w *world) useFile(d *dice) {
+// useFile runs the plan's processes, and checks what they have seen.
+func (w *world) useFile(d *dice) error {
+	w.makeFile()
+	for _, r := range w.plan.roles {
+		p, d := w.newProcess(r.node, r.task), d.split()
+		w.running.Go(func() { p.run(d, r) })
+	}
+	w.withFaults(d, []dc.NodeID{3, 2}[:pick(d, 1, 1, 2)]...)
+	return w.checkFile()
+}
+
+func (w *world) newProcess(node dc.NodeID, task bool) *process {
+	w.processes++
+	return &process{kernel: w.kernels[kernelName(node, task)], number: w.processes}
+}
+
+// once has a new process open the file, make some calls and close it.
+func (w *world) once(node dc.NodeID, flags uint32, calls ...*call) {
+	p := w.newProcess(node, false)
+	p.reopen(flags)
+	for _, c := range append(calls, &call{kind: closeFile}) {
+		p.do(c)
+	}
+}
+
+func (w *world) makeFile() {
 	ctx := dc.WithPrincipal(w.t.Context(), dc.System(1))
 	a, _, err := w.cluster.Client(1).Make(ctx, file.Make{Dir: file.Root, Name: "f", Mode: file.Regular | 0o666})
 	w.must(err)
 	w.ino = a.Ino
-	once := func(node dc.NodeID, flags uint32, calls ...*call) {
-		p := &process{kernel: w.kernels[kernelName(node, false)]}
-		p.reopen(flags)
-		for _, c := range append(calls, &call{kind: closeFile}) {
-			p.do(c)
-		}
-		w.running.Wait()
-	}
-	once(1, unix.O_WRONLY, &call{kind: truncate}, &call{kind: pwrite, to: w.plan.cells})
-	for i, r := range w.plan.roles {
-		p, d := &process{kernel: w.kernels[kernelName(r.node, r.task)], number: i + 1}, d.split()
-		w.running.Go(func() { p.run(d, r.calls) })
-	}
-	w.withFaults(d, []dc.NodeID{3, 2}[:pick(d, 1, 1, 2)]...)
+	w.once(1, unix.O_WRONLY, &call{kind: truncate}, &call{kind: pwrite, to: w.plan.cells})
+	w.running.Wait()
+}
+
+// checkFile reads the file on each node, and checks the history.
+func (w *world) checkFile() error {
 	for _, node := range w.cluster.Nodes() {
-		once(node, unix.O_RDONLY, &call{kind: read})
+		w.once(node, unix.O_RDONLY, &call{kind: read})
 	}
+	w.running.Wait()
+	return check(w.history, w.plan)
 }
