@@ -287,7 +287,8 @@ func (m *member) afterDrop(succeeded bool) {
 
 // publish makes all that the member has written visible, the index last. had says that a turn ends.
 func (m *member) publish(ctx context.Context, h *handle, had bool) error {
-	for _, n := range m.otherFiles() {
+	files := m.otherFiles()
+	for _, n := range files {
 		if p := n.pages.Conn(m.view); p != nil && m.engine == dbindex.LMDB && m.storesTo(ctx, n, p) {
 			if err := n.dropPages(ctx, p); err != nil {
 				return err
@@ -298,10 +299,21 @@ func (m *member) publish(ctx context.Context, h *handle, had bool) error {
 		}
 	}
 	header, err := m.index.readHeader(ctx, 0)
-	complete := had && !header.Locked() && m.view.losses.added.Load() == m.losses
+	complete := had && !header.Locked() && !m.lostWrites(append(files, m.index))
 	if complete && header.Is(m.engine) && h.writable && !m.onlyReads.Load() && m.index.attr().Nlink > 0 {
 		header.SetComplete(true)
 		err = m.writeHeader(ctx, h, header)
 	}
 	return cmp.Or(err, m.index.handOver(ctx))
+}
+
+// lostWrites tells whether writes of this turn may have been dropped.
+func (m *member) lostWrites(open []*inode) bool {
+	losses := m.view.losses
+	if m.life.Err() != nil { // it leaves, and may have closed some of its files
+		return losses.added.Load() != m.losses
+	}
+	return slices.ContainsFunc(open, func(n *inode) bool {
+		return losses.has(n.ino, func(l *fileLoss) bool { return l.number > m.losses })
+	})
 }
