@@ -22,7 +22,9 @@ const (
 	lostDescriptor  = "a file that it had open in /dc was lost when its node's daemon ended"
 	lostLocks       = "a file that it had open in /dc/data was lost with its node's locks or delegation"
 	lostLease       = "its node's lease ended"
-	lostStores      = "its stores to a mapped file were lost, because another task or the host stored to the same bytes"
+
+	// The prefix makes the task fail, and not run again; see driver.Config.Lost.
+	lostStores = "SIGBUS: another task or the host stored to the same bytes of a mapped file"
 )
 
 // reasons numbers them for markEnded. Add new ones at the end.
