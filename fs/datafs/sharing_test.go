@@ -218,7 +218,8 @@ func TestPresenceLocksAreRefusedOnlyIfTheIndexCannotMove(t *testing.T) {
 			set := func(fd int, kind int16) error {
 				return unix.FcntlFlock(uintptr(fd), unix.F_OFD_SETLK, &unix.Flock_t{Type: kind, Start: file.at, Len: 1})
 			}
-			first, neighbour, other := open(t, a, unix.O_RDWR, 0), open(t, a, unix.O_RDWR, 0), open(t, b, unix.O_RDWR, 0)
+			first, neighbour := open(t, a, unix.O_RDWR, 0), open(t, a, unix.O_RDWR, 0)
+			other := open(t, b, unix.O_RDWR, 0)
 			check(t, errors.Join(set(first, unix.F_WRLCK), set(first, unix.F_RDLCK), set(neighbour, unix.F_RDLCK)))
 			check(t, errors.Join(set(other, unix.F_RDLCK), set(other, unix.F_UNLCK))) // no database begins so
 			if err := set(other, unix.F_WRLCK); !errors.Is(err, unix.EAGAIN) {
