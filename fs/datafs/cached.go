@@ -115,13 +115,13 @@ func (h *handle) beforeRead(ctx context.Context, thread uint32) error {
 // handle read it from the kernel's cache.
 func (f *FS) unchanging(ino file.Ino) bool {
 	n := f.open(ino)
-	return (n == nil || !n.stirred.Load() && !n.locked.Load()) && f.stale[ino].Below == 0
+	return (n == nil || !n.activity.stirred.Load() && !n.locked.Load()) && f.stale[ino].Below == 0
 }
 
 // stillAt gives what tells whether the kernel may cache a, and so read the file's pages without asking.
 func (f *FS) stillAt(a file.Attr) func(file.Ino) bool {
 	if n := f.open(a.Ino); n != nil {
-		n.calm()
+		n.activity.calm(n.dirtySince)
 	}
 	regular := a.Mode&file.TypeMask == file.Regular
 	return func(ino file.Ino) bool {

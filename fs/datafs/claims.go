@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/writes"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
@@ -49,7 +50,6 @@ type inodeClaims struct {
 
 	// Under inode.mu.
 	users map[*handle]bool // handles that write or execute, and whether their claims have been granted
-	order writeOrder
 }
 
 // claimHolder answers recalls.
@@ -97,7 +97,7 @@ func (h *handle) claim(ctx context.Context, made bool) error {
 		err = n.fs.claims.Claim(ctx, n.ino, h.claims, false)
 	case made && (h.claims|file.ClaimBuffer)&^modes == 0:
 		n.mu.Lock()
-		n.order.buffer = buffer
+		n.writes.Created(writes.Claim{Grant: buffer})
 		n.mu.Unlock()
 	default:
 		n.claiming.Add(1)
@@ -247,8 +247,10 @@ func (c claimHolder) handOverWrites(ctx context.Context, ino file.Ino, stop func
 		n.pages.Share()
 		pollUntil(ctx, grantLag, func() bool { return n.claiming.Load() == 0 })
 		pollUntil(ctx, writeTurn, func() bool {
-			_, mtime := n.known()
-			return time.Since(timeOf(mtime)) > writePause || !n.dirtySince(0)
+			n.mu.Lock()
+			defer n.mu.Unlock()
+			_, last := n.writes.Times()
+			return time.Since(last) > writePause || n.writes.Bytes() == 0
 		})
 		n.collectStores(ctx, nil)
 		_ = n.handOver(ctx) // the second flush tries again
@@ -315,7 +317,7 @@ func (n *inode) missingClaims() (missing file.Claim, writes bool) {
 	if !ok {
 		return 0, false
 	}
-	writes = buffer == 0 && (n.counted > 0 || n.pages.ReliesOnRecall())
+	writes = buffer == 0 && (n.writes.Bytes() > 0 || n.pages.ReliesOnRecall())
 	return n.neededLocked(func(h *handle) bool { return n.users[h] }) &^ modes, writes
 }
 

@@ -87,7 +87,7 @@ func (n *inode) clone(ctx context.Context, c file.Clone) (done int64, err error)
 		if err != nil {
 			return 0, err
 		}
-		n.replaced(attr)
+		n.replaced(attr, m > 0)
 		c.Mtime++ // each part is a revision of its own
 		if c.IfTo.Version != 0 {
 			c.IfTo = attr.Revision()
@@ -99,16 +99,16 @@ func (n *inode) clone(ctx context.Context, c file.Clone) (done int64, err error)
 	return done, nil
 }
 
-// replaced takes in that n's content is another, of which only attributes are known.
-func (n *inode) replaced(a file.Attr) {
+// replaced takes in that n's content is another, of which only attributes are known. own says that this node
+// has made that version.
+func (n *inode) replaced(a file.Attr, own bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.fresh, n.clones = true, n.clones+1; a.Version < n.last.Version {
-		return
+	if n.unsynced.cloned(); own {
+		n.writes.Changed(&a, nil)
 	}
-	n.setLastLocked(a)
-	if n.content != nil && n.content.Attr.Version != a.Version {
-		n.content = nil
+	if a.Version >= n.last.Version {
+		n.setLastLocked(a)
 	}
 }
 

@@ -157,7 +157,7 @@ func (f *FS) asksForSeveralCopies(ctx context.Context, a file.Attr) bool {
 
 // awaitPages waits for the blocks of all extents. After a move it does not go by those that are known.
 func (n *copyWait) awaitPages(ctx context.Context, service Replicator, moved bool) error {
-	c, _ := n.known()
+	c := n.known()
 	if moved {
 		c = nil
 	}

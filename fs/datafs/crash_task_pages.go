@@ -163,7 +163,7 @@ func (t *task) droppedPages(ino file.Ino) {
 func (n *inode) checkTaskPages(ctx context.Context, t *task, paged uint32) (_ *twins.Doubt, err error) {
 	n.mu.Lock()
 	version := n.last.Version
-	others := slices.ContainsFunc(n.writers, func(w writer) bool { return w.task != t })
+	others := slices.ContainsFunc(n.writes.Writers(), func(w writer) bool { return w.Task != t })
 	n.mu.Unlock()
 	behind := uint64(uint32(version) - paged)
 	pages := &twins.Doubt{Known: !others && behind == 0}

@@ -101,18 +101,3 @@ func checkRootsTask(ctx context.Context, a file.Attr, access uint32) error {
 	}
 	return nil
 }
-
-// refusesLocked tells that the file is an image, and that a write under fence is not its holder's. Such a write comes
-// from a descriptor that is older than the mark. The holder reads through the same buffer, and must never see it.
-func (n *inode) refusesLocked(fence dc.Fence) bool {
-	return n.last.Disk.Image && file.DiskToken(fence, n.ino) == 0
-}
-
-func (n *inode) checkDiskWriter(fence dc.Fence) error {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.refusesLocked(fence) {
-		return file.RefuseDiskWrite("write", n.ino)
-	}
-	return nil
-}

@@ -4,9 +4,8 @@
 // Concepts:
 //   - An inode here is an open file: how often it is open, what is known of its content, and what has been written on this
 //     node and not published yet. It lives from the first open to the last release.
-//   - Written data is first dirty, then (while a flush runs) flushing, then committed. A reader on this node sees dirty over flushing
-//     over committed, so a write is visible here at once. Other nodes see committed content only: at close, fsync, or after
-//     two seconds.
+//   - A write is visible on this node at once. Other nodes see it when it is published: at close, fsync, or after two
+//     seconds. Until then internal/writes owns it, and says what to show (read.go), send (publish.go) or drop.
 //   - A flush publishes everything written so far in one command: small data inline in the inode, else as new blocks, written first. So the
 //     size never covers data that is not there, and another node sees a prefix of what was written.
 //   - A block that is full is sent before a flush asks for it (early.go). Nobody sees it until one has named it.
@@ -43,7 +42,7 @@
 //
 // mmap works, except, before Linux 6.6, MAP_SHARED on a descriptor that bypasses the pages (cached.go).
 //
-// Lock order: an inode's locking turn, its flush turn, the locks of kernelcache,
+// Lock order: an inode's loading turn, its locking turn, its flush turn, its activity, the locks of kernelcache,
 // then FS.mu or inode.mu, which are never held together and never across an RPC.
 // The service's lock on its claims comes between inode.mu and FS.mu; those of pagecache and twins are taken last.
 package datafs

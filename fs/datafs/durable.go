@@ -49,52 +49,6 @@ func (n *inode) syncIfEndangering(ctx context.Context, c file.Commit, blocks [][
 	return nil
 }
 
-// takeWholePages moves what later holds to b, except for a partial last page if later was written from front to back.
-// The next commit of a stream then begins a page, and endangers nothing.
-func (b *buffer) takeWholePages(later *buffer) {
-	var rest buffer
-	if !later.empty() && !later.scattered {
-		r := &later.runs[len(later.runs)-1]
-		_, sent := later.sent[r.off]
-		if keep := pageStart(r.end()) - r.off; !sent && keep >= 0 && keep < int64(len(r.data)) {
-			rest.write(r.off+keep, r.data[keep:])
-			r.data, later.bytes = r.data[:keep], later.bytes-rest.bytes
-			if keep == 0 {
-				later.runs = later.runs[:len(later.runs)-1]
-			}
-		}
-	}
-	b.absorb(later)
-	*later = rest
-}
-
-// trackCommit takes in a commit of this node that was conditioned on the revision before, so that only compactions can
-// lie between the two.
-func (n *inode) trackCommit(before file.Revision, a file.Attr) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.advancePagesLocked(before.Version, a.Version)
-	if before.Version != 0 && n.tracked.SameBytes(before) {
-		n.tracked = a.Revision()
-	}
-}
-
-// trackOwnLocked takes in a change by this node, before n.last does. It is tracked if no other change came before it.
-func (n *inode) trackOwnLocked(a file.Attr) {
-	if a.Version == n.tracked.Version+1 || a.Version == n.last.Version+1 && n.tracked.SameBytes(n.last.Revision()) {
-		n.tracked = a.Revision()
-	}
-}
-
-// noteOthersLocked has an fsync go through the whole file if others have written to it since the last one. It returns
-// the revision that this fsync covers.
-func (n *inode) noteOthersLocked() file.Revision {
-	if !n.tracked.SameBytes(n.last.Revision()) && isFresh(n.last) {
-		n.fresh = true
-	}
-	return n.last.Revision()
-}
-
 // guardClone makes the source of c durable if its blocks will replace bytes of the target, whoever wrote them.
 // It makes c depend on what it has seen: the source as it was synced, or a target that has no such bytes.
 func (f *FS) guardClone(ctx context.Context, c *file.Clone) error {

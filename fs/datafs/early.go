@@ -4,8 +4,8 @@ import (
 	"context"
 	"sync/atomic"
 	"time"
-	"weak"
 
+	"missingos/fs/datafs/internal/writes"
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
@@ -14,8 +14,6 @@ import (
 // An early block is a run that is sent to its nodes as soon as it is full, before any flush asks for it: else nothing would travel while a flush waits for its
 // commit. It is only ever a saving. A flush may claim it once, within dc.OpTimeout; if none does (the run was overwritten, or given up), it discards itself.
 type early struct {
-	// first is the run's first byte, by which it is known: what has been sent is never changed in place (see [buffer.own]). It must not keep the run in memory.
-	first   weak.Pointer[byte]
 	began   time.Time
 	done    chan struct{}
 	where   file.Location // set before done is closed
@@ -23,41 +21,21 @@ type early struct {
 	decided chan struct{} // is woken when a flush has claimed it, or when none will
 }
 
-// giveUp discards the block now, unless a flush has claimed it. On a full disk, a program that tries again would
+// GiveUp discards the block now, unless a flush has claimed it. On a full disk, a program that tries again would
 // otherwise find the space taken by its last attempts.
-func (e *early) giveUp() { chans.Wake(e.decided) }
+func (e *early) GiveUp() { chans.Wake(e.decided) }
 
-// giveUpSent is for when the runs that were sent are dropped or copied.
-func (b *buffer) giveUpSent() {
-	for _, e := range b.sent {
-		if e != nil {
-			e.giveUp()
-		}
+// startEarlyLocked begins to send a run, unless enough are under way.
+func (n *inode) startEarlyLocked(run []byte) writes.Upload {
+	if n.sending == uploads {
+		return nil
 	}
-}
-
-// sendEarlyLocked begins to send dirty runs that are full, each once, a few at a time.
-func (n *inode) sendEarlyLocked() {
-	for _, r := range n.dirty.runs {
-		if n.sending == uploads {
-			return
-		}
-		if _, sent := n.dirty.sent[r.off]; sent || len(r.data) != dc.MaxBlockBytes {
-			continue
-		}
-		if n.dirty.sent == nil {
-			n.dirty.sent = map[int64]*early{}
-		}
-		e := &early{
-			first: weak.Make(&r.data[0]), began: time.Now(),
-			done: make(chan struct{}), decided: make(chan struct{}, 1),
-		}
-		n.dirty.sent[r.off] = e
-		n.sending++
-		data := make(chan []byte, 1) // a closure would hold on to it
-		data <- r.data
-		n.fs.blocks.background(func(ctx context.Context) { n.sendEarly(ctx, e, <-data) })
-	}
+	n.sending++
+	e := &early{began: time.Now(), done: make(chan struct{}), decided: make(chan struct{}, 1)}
+	data := make(chan []byte, 1) // a closure would hold on to it
+	data <- run
+	n.fs.blocks.background(func(ctx context.Context) { n.sendEarly(ctx, e, <-data) })
+	return e
 }
 
 func (n *inode) sendEarly(ctx context.Context, e *early, data []byte) {
@@ -73,7 +51,7 @@ func (n *inode) sendEarly(ctx context.Context, e *early, data []byte) {
 	close(e.done)
 	n.mu.Lock()
 	if n.sending--; err == nil {
-		n.sendEarlyLocked()
+		n.writes.SendEarly(n.startEarlyLocked)
 	}
 	n.mu.Unlock()
 	if err != nil {
@@ -86,10 +64,11 @@ func (n *inode) sendEarly(ctx context.Context, e *early, data []byte) {
 	discard()
 }
 
-// writeBlock stores a block of flushing, unless that has been done early; if durable, on disk. The caller has the turn.
-func (n *inode) writeBlock(ctx context.Context, data []byte, durable bool) (file.Location, error) {
-	for _, e := range n.flushing.sent {
-		if e == nil || len(data) != dc.MaxBlockBytes || e.first.Value() != &data[0] || !e.claim(ctx) {
+// writeBlock stores a block of the batch, unless that has been done early; if durable, on disk.
+func (n publisher) writeBlock(ctx context.Context, data []byte, durable bool) (file.Location, error) {
+	for _, r := range n.batch.Runs {
+		e, sent := r.Early.(*early)
+		if !sent || len(data) != dc.MaxBlockBytes || &r.Data[0] != &data[0] || !e.claim(ctx) {
 			continue
 		}
 		if durable {

@@ -197,10 +197,14 @@ func TestEarlyBlocksThatNoFlushCanUseAreDiscardedAtOnce(t *testing.T) {
 		},
 		"overwritten": func(w *scribe) { w.write(0, 1) },
 		"merged with data that was refused": func(w *scribe) {
-			w.n.mu.Lock()
-			defer w.n.mu.Unlock()
-			w.n.flushing.insert(0, 0, []byte("refused"))
-			w.n.flushing.absorb(&w.n.dirty)
+			seal := func() {
+				w.n.mu.Lock()
+				defer w.n.mu.Unlock()
+				w.n.writes.Seal(false)
+			}
+			seal()
+			w.write(6, 1)
+			seal()
 		},
 	} {
 		synctest.Test(t, func(t *testing.T) {

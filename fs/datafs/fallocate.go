@@ -115,6 +115,6 @@ func (n *inode) commitNow(ctx context.Context, change func(file.Attr) file.Commi
 	if len(c.Pieces) > 0 {
 		n.changedAroundPagesLocked()
 	}
-	n.newsLocked(&c, attr)
+	n.changedLocked(&c, attr)
 	return nil
 }

@@ -262,7 +262,7 @@ func (f *FS) addHandle(h *handle) {
 	h.direct = h.flags&unix.O_DIRECT != 0 || h.bypasses()
 	mappable := !f.guest && mode == unix.O_RDWR
 	n.mu.Lock()
-	h.drops = n.drops
+	h.drops, _ = n.writes.Drops()
 	h.openPagesLocked()
 	n.mu.Unlock()
 	if mappable {

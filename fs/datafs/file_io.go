@@ -125,6 +125,9 @@ func (h *handle) buffer(ctx context.Context, in *fuse.WriteIn, data []byte, rout
 	who, _ := dc.PrincipalOf(ctx)
 	// Each request carries the descriptor's flags as they are now, after fcntl(2) and with RWF_DSYNC and RWF_SYNC.
 	n, at := h.inode, placement{off: int64(in.Offset), appending: in.Flags&unix.O_APPEND != 0, applied: applied}
+	if route == pagecache.Through {
+		at.attempt.Reads = pagesAround(at.off, data)
+	}
 	var sums []twins.SumChange
 	err := n.writeFrom(ctx, who, h, at, func() ([]byte, error) {
 		if route == pagecache.Through {

@@ -137,9 +137,10 @@ type shared struct {
 	suspended    atomic.Bool       // the node's own mount is not served any more
 	tasksAdopted chan struct{}
 
-	mu     sync.Mutex
-	inodes map[file.Ino]*inode
-	last   uint64 // counts handles
+	mu       sync.Mutex
+	inodes   map[file.Ino]*inode
+	released sync.Cond // when one has left inodes
+	last     uint64    // counts handles
 }
 
 var _ fuse.RawFileSystem = (*FS)(nil)
@@ -158,7 +159,7 @@ func New(cfg Config) *FS {
 	}
 	ctx, stop := context.WithCancel(dc.WithPrincipal(context.Background(), dc.System(cfg.Node)))
 	s := &shared{cfg: cfg, stop: stop, inodes: map[file.Ino]*inode{}, last: synth.FirstNumber()}
-	s.features = featuresOf(cfg.Service)
+	s.features, s.released.L = featuresOf(cfg.Service), &s.mu
 	f := s.view(cfg.Door, false)
 	f.firstOpen, f.losses = make(chan struct{}, 1), newLosses(cfg.Log)
 	f.life, f.first, f.tasksAdopted = ctx, f.last, make(chan struct{})

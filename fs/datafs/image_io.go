@@ -3,7 +3,6 @@ package datafs
 import (
 	"cmp"
 	"context"
-	"slices"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
@@ -102,7 +101,7 @@ func (i *Image) Discard(ctx context.Context, off, end int64) (next int64, _ erro
 	for from, to := range holes(v.content, off, next) {
 		empty = from == off && to == next
 	}
-	if empty && !slices.ContainsFunc(v.local, func(b buffer) bool { return !b.empty() }) {
+	if empty && v.local.Empty() {
 		return next, nil
 	}
 	return next, i.commit(ctx, file.Commit{Pieces: []file.Piece{{Off: off, Len: next - off}}})
@@ -140,7 +139,7 @@ func (i *Image) commit(ctx context.Context, c file.Commit) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.changedAroundPagesLocked()
-	n.newsLocked(&c, a)
+	n.changedLocked(&c, a)
 	return nil
 }
 
@@ -151,7 +150,7 @@ func (i *Image) Close() {
 	n.turn <- struct{}{} // whoever has it is done within dc.OpTimeout
 	n.mu.Lock()
 	n.dropLocked(errClosed)
-	delete(n.lost, i.handle.condition())
+	n.writes.SetLost(i.handle.condition(), nil)
 	n.mu.Unlock()
 	n.end()
 	n.fs.release(n)

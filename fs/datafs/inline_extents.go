@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"missingos/fs/datafs/internal/writes"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -44,12 +45,12 @@ func (n *inode) mayCarry() bool {
 //
 // An overwrite in a larger file becomes an inline extent instead. In the inode, it would be written again by each later
 // commit. And if the inode has another run, the offer costs a refused commit and a page of extents.
-func (n *inode) suitsInode(c *file.Content, r run) bool {
-	if len(r.data) > dc.InlineFileBytes || c != nil && !fitsInline(c, r.off, len(r.data)) {
+func (n *inode) suitsInode(c *file.Content, r writes.Run) bool {
+	if len(r.Data) > dc.InlineFileBytes || c != nil && !fitsInline(c, r.Off, len(r.Data)) {
 		return false
 	}
 	size := n.attr().Size
-	return size <= file.MaxInlineCommitBytes || r.end() > size || !n.mayCarry()
+	return size <= file.MaxInlineCommitBytes || r.End() > size || !n.mayCarry()
 }
 
 // carry puts what pack has made into the commit itself, and tells whether that is possible.

@@ -2,9 +2,13 @@ package datafs
 
 import (
 	"context"
+	"errors"
+	"os"
 	"time"
 
+	"missingos/fs/datafs/internal/writes"
 	"missingos/srv/dc"
+	"missingos/srv/dc/file"
 )
 
 // A placement says where a write goes.
@@ -12,10 +16,12 @@ type placement struct {
 	off       int64
 	appending bool
 	applied   bool // the writer's kernel applies it to its own pages
+	attempt   writes.Attempt
+}
 
-	// Whole pages also hold bytes that nobody has stored. Without the claim, those are right only in this version.
-	pages   bool
-	version uint64
+// pagesAround gives the whole pages that data touches at off.
+func pagesAround(off int64, data []byte) file.Range {
+	return file.Range{From: pageStart(off), To: pageStart(off + int64(len(data)+os.Getpagesize()-1))}
 }
 
 // write takes p, which is copied. An append goes to the end of the file, wherever that is when it is published.
@@ -24,12 +30,16 @@ func (n *inode) write(ctx context.Context, who dc.Principal, h *handle, appendin
 	return n.writeFrom(ctx, who, h, placement{off: off, appending: appending}, func() ([]byte, error) { return p, nil })
 }
 
-// writeFrom is write for bytes that depend on the file's state. Nobody else writes to the file between the last call of
-// prepare and the write of what it gave. The caller has called beginWrite.
+// writeFrom is write for bytes that depend on the file's state. prepare is called again if what the attempt reads has
+// changed meanwhile. The caller has called beginWrite.
 func (n *inode) writeFrom(
 	ctx context.Context, who dc.Principal, h *handle, at placement, prepare func() ([]byte, error),
 ) error {
 	fence, waited := h.condition(), false
+	w := writes.Write[*task, *opener]{
+		Author: writes.Author[*opener]{Who: who, Open: h.by, Fence: fence},
+		Task:   h.task, Silent: h.view == nil, Epoch: h.losses, Off: at.off, Append: at.appending,
+	}
 	for {
 		guarded, err := h.guard(ctx)
 		if err != nil {
@@ -44,37 +54,38 @@ func (n *inode) writeFrom(
 		if err := n.takeLost(fence); err != nil {
 			return err
 		}
-		taken := false
-		err = n.underClaim(ctx, func(buffer uint64) error {
-			n.taking <- struct{}{}
-			defer func() { <-n.taking }()
-			if at.pages {
-				at.version = n.attr().Version
+		verdict := writes.Taken
+		err = n.underClaim(ctx, func(claim writes.Claim) (err error) {
+			n.mu.Lock()
+			n.writes.Begin(&at.attempt, claim)
+			n.mu.Unlock()
+			w.Data, err = prepare()
+			n.mu.Lock()
+			defer n.mu.Unlock()
+			if n.writes.End(&at.attempt); err == nil && len(w.Data) > 0 {
+				verdict = n.takeLocked(h, &at, &w)
 			}
-			p, err := prepare()
-			taken = err == nil && (len(p) == 0 || n.take(who, h, fence, buffer, at, p))
 			return err
 		})
-		if err != nil {
+		switch {
+		case err != nil:
 			return err
-		}
-		if taken {
-			break
-		}
-		if at.pages && n.attr().Version != at.version {
-			continue
-		}
-		if err := n.checkDiskWriter(fence); err != nil {
-			return err
-		}
-		if err := n.makeRoom(ctx, &waited); err != nil && dc.KindOf(err) != dc.Stale { // takeLost reports that
-			return err
+		case verdict == writes.NotHolder:
+			return file.RefuseDiskWrite("write", n.ino)
+		case verdict == writes.PublishFirst:
+			if err := n.makeRoom(ctx, &waited); err != nil && dc.KindOf(err) != dc.Stale { // takeLost reports that
+				return err
+			}
+		case verdict == writes.Repeat:
+			if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+				return dc.Errorf(dc.Unavailable, "write", n.ino.String(), "other writers kept changing the file")
+			}
+		case n.fs.dirtyBytes.Load() > maxDirty || n.unmarked():
+			return n.flush(ctx)
+		default:
+			return nil
 		}
 	}
-	if n.fs.dirtyBytes.Load() > maxDirty || n.unmarked() {
-		return n.flush(ctx)
-	}
-	return nil
 }
 
 // makeRoom is for a write that was not taken. At first it only waits for the flush under way: a writer that
@@ -91,57 +102,27 @@ func (n *inode) makeRoom(ctx context.Context, waited *bool) error {
 	return n.publish(ctx)
 }
 
-// take buffers p, or says no: something must be published first, h has become stale, the grant buffer is over, or p
-// must be prepared again.
-func (n *inode) take(
-	who dc.Principal, h *handle, fence dc.Fence, buffer uint64, at placement, p []byte,
-) bool {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if now, ok := n.mayBufferLocked(); !ok || now != buffer || n.lost[fence] != nil {
-		return false
+// takeLocked offers a write to the buffer, and does what follows from its being taken.
+func (n *inode) takeLocked(h *handle, at *placement, w *writes.Write[*task, *opener]) writes.Verdict {
+	w.At, w.Apart = time.Now(), !n.joinsLocked(w.Who, h)
+	before, _ := n.writes.DirtyBlocks()
+	verdict, effects := n.writes.Take(&at.attempt, w, n.bufferClaim(), n.content)
+	if verdict != writes.Taken && verdict != writes.Grown {
+		return verdict
 	}
-	if at.pages && n.order.unclaimed && n.last.Version != at.version {
-		return false
-	}
-	if h.losses != n.losses || n.counted > 0 && (n.counted+int64(len(p)) > maxInodeDirty || n.fence != fence) {
-		return false
-	}
-	if !n.joinsLocked(who, h) || n.refusesLocked(fence) {
-		return false
-	}
-	grows := at.appending || at.off+int64(len(p)) > max(n.last.Size, n.dirty.end(), n.flushing.end())
-	if at.appending {
-		if !n.dirty.empty() || !n.flushing.empty() || len(n.tail) > 0 && len(n.tail)+len(p) > maxTail {
-			return false
-		}
-		n.tail = append(n.tail, p...)
-	} else {
-		if len(n.tail) > 0 || len(n.flushingTail) > 0 {
-			return false
-		}
-		blocks := n.dirty.bytes / dc.MaxBlockBytes
-		if n.dirty.write(at.off, p); n.dirty.bytes/dc.MaxBlockBytes > blocks {
-			n.sendEarlyLocked()
-		}
-	}
-	if n.pages.Changed(h.pages, at.applied, grows) {
+	if n.pages.Changed(h.pages, at.applied, verdict == writes.Grown) {
 		n.recordPagesLocked()
 	}
-	now := time.Now()
-	if n.counted == 0 {
-		n.since = now
-		n.order.baseAttr, n.order.baseContent = n.last, n.content
+	n.markLocked(h.task)
+	n.applyLocked(effects)
+	blocks, publish := n.writes.DirtyBlocks()
+	if blocks > before {
+		n.writes.SendEarly(n.startEarlyLocked)
 	}
-	n.mtime, n.writer, n.writtenBy, n.fence = now.UnixNano(), who, h.by, fence
-	if h.view != nil { // the daemon's own writes are acknowledged only when they are published
-		n.markLocked(h.task)
-	}
-	n.accountLocked()
-	if n.dirty.bytes >= flushFrom {
+	if publish {
 		n.flushBehind()
 	}
-	return true
+	return verdict
 }
 
 // flushBehind starts publishing in the background unless somebody is at it.
@@ -156,9 +137,7 @@ func (n *inode) flushBehind() {
 		ctx := dc.WithPrincipal(context.Background(), dc.System(n.fs.cfg.Node))
 		ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
 		defer cancel()
-		n.streaming = true
-		defer func() { n.streaming = false }()
-		if err := n.publish(ctx); err != nil {
+		if err := (publisher{inode: n, streaming: true}).run(ctx); err != nil {
 			n.fs.cfg.Log.Warn("written data could not be published yet", "inode", uint64(n.ino), "err", err)
 		}
 	})

@@ -210,7 +210,7 @@ func (n *inode) unlockOwner(ctx context.Context, all file.Lock) error {
 	err := n.handOver(ctx)
 	if err != nil {
 		n.mu.Lock()
-		n.forfeitLocked()
+		n.writes.Forfeit()
 		n.mu.Unlock()
 		n.turn <- struct{}{} // nor by somebody who is at it, and done within dc.OpTimeout
 		n.end()
@@ -236,7 +236,7 @@ func (h *handle) checkLocks(ctx context.Context) (context.Context, error) {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if ctx = n.guardLocked(ctx); h.losses != n.losses {
+	if ctx = n.guardLocked(ctx); h.losses != n.writes.Epoch() {
 		return ctx, dc.Errorf(dc.Stale, "lock", n.ino.String(),
 			"this node lost its locks on the file or its delegation, and its unpublished writes too; open it again")
 	}
@@ -250,29 +250,23 @@ func (n *inode) guardLocked(ctx context.Context) context.Context {
 	}
 	ctx, lost := n.fs.cfg.Service.UnderLocks(ctx, n.ino)
 	if lost {
-		n.forfeitLocked()
+		n.writes.Forfeit()
 	}
 	return ctx
-}
-
-// forfeitLocked makes the file's handles stale. What they wrote is dropped by whoever has the turn next.
-func (n *inode) forfeitLocked() {
-	n.losses++
-	n.forfeit = true
 }
 
 // lossesSoFar is what a new handle begins with. It is not to read what stale ones wrote, so that is dropped first.
 func (n *inode) lossesSoFar() int {
 	n.mu.Lock()
 	n.guardLocked(context.Background())
-	losses, forfeit := n.losses, n.forfeit
+	losses, forfeit := n.writes.Epoch(), n.writes.Forfeited()
 	n.mu.Unlock()
 	if forfeit {
 		n.turn <- struct{}{} // whoever has it is done within dc.OpTimeout
 		defer n.end()
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		if n.forfeit {
+		if n.writes.Forfeited() {
 			n.dropLocked(errForfeit)
 		}
 	}

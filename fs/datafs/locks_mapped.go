@@ -82,11 +82,11 @@ func (n *inode) formerHolders() (former []*handle) {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.losses == 0 {
+	if n.writes.Epoch() == 0 {
 		return nil
 	}
 	for _, h := range n.owners {
-		if h.losses != n.losses && h.number&readBit != 0 && !h.unmapped.Load() {
+		if h.losses != n.writes.Epoch() && h.number&readBit != 0 && !h.unmapped.Load() {
 			former = append(former, h)
 		}
 	}

@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"missingos/fs/datafs/internal/twins"
+	"missingos/fs/datafs/internal/writes"
 	"missingos/srv/dc"
-	"missingos/srv/dc/file"
 )
 
 // writeBack takes pages that were stored to through a mapping. A drop may be waiting for it, so it waits for none.
@@ -15,9 +15,10 @@ func (h *handle) writeBack(ctx context.Context, off int64, data []byte) error {
 	who, _ := dc.PrincipalOf(ctx)
 	n, p := h.inode, h.pages
 	var conflict error // of some page; the others are written
-	err := n.writeFrom(ctx, who, h, placement{off: off, applied: true, pages: true}, func() (merged []byte, err error) {
+	at := placement{off: off, applied: true, attempt: writes.Attempt{Reads: pagesAround(off, data), Pages: true}}
+	err := n.writeFrom(ctx, who, h, at, func() (merged []byte, err error) {
 		if !n.ordered() { // they are buffered without the claim, so no grant has checked them
-			if err := n.doubtPages(ctx, n.attr()); err != nil {
+			if err := n.doubtPages(ctx); err != nil {
 				return nil, err
 			}
 		}
@@ -74,23 +75,23 @@ func (h *handle) mergePages(ctx context.Context, off int64, data []byte) (_ []by
 	return merged[:size], conflict, nil
 }
 
-// doubtPages is called when the file is a, and the last grant of file.ClaimBuffer may have ended without a recall.
-// Pages without twins must then not be written back over what others have changed since.
-func (n *inode) doubtPages(ctx context.Context, a file.Attr) error {
-	n.doubting <- struct{}{}
-	defer func() { <-n.doubting }()
-	n.mu.Lock()
-	a = n.latestLocked(a)
-	own := n.order.sentCtime != 0 && a.Ctime == n.order.sentCtime // a commit whose answer was lost
-	n.mu.Unlock()
+// doubtPages is called when the last grant of file.ClaimBuffer may have ended without a recall. Pages without twins
+// must then not be written back over what others have changed since.
+func (n *inode) doubtPages(ctx context.Context) error {
 	for _, p := range n.pages.Conns() {
-		if since, overtaken := p.Overtaken(); overtaken && !own {
-			was := p.Twins.Doubt()
-			doubt, err := n.changesSince(ctx, since, a.Version)
+		for replaced := false; !replaced; {
+			was := p.Twins.Doubt() // before the version, so that an older answer does not replace a newer one
+			n.mu.Lock()
+			version, own := n.last.Version, n.writes.Own(&n.last)
+			since, overtaken := p.Overtaken()
+			if n.mu.Unlock(); own || !overtaken {
+				break
+			}
+			doubt, err := n.changesSince(ctx, since, version)
 			if err != nil {
 				return err
 			}
-			p.Twins.ReplaceDoubt(was, doubt)
+			replaced = p.Twins.ReplaceDoubt(was, doubt)
 		}
 	}
 	return nil

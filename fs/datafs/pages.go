@@ -224,7 +224,11 @@ func (n *inode) setLastLocked(a file.Attr) {
 	if a.Size != n.last.Size {
 		n.pages.Resized(a.Version)
 	}
+	if n.content != nil && n.content.Attr.Version != a.Version {
+		n.content = nil
+	}
 	n.last = a
+	n.writes.Saw(&a)
 	n.pages.Saw(a.Version)
 }
 

@@ -133,12 +133,13 @@ func (f *FS) finishing(o *opener, in *fuse.InHeader) (context.Context, context.C
 // writerLocked is who the unpublished writes are committed as. A writer who has logged in again goes on under the new
 // login.
 func (n *inode) writerLocked() dc.Principal {
-	if was := n.writer; n.writtenBy != nil && was.Via != nil && was.Via.Login != 0 {
-		if now, ok := n.writtenBy.principal(); ok && now.UID == was.UID && now.Groups != nil {
+	by := n.writes.Author()
+	if was := by.Who; by.Open != nil && was.Via != nil && was.Via.Login != 0 {
+		if now, ok := by.Open.principal(); ok && now.UID == was.UID && now.Groups != nil {
 			return now
 		}
 	}
-	return n.writer
+	return by.Who
 }
 
 // mayBeRefused tells whether a commit by who can be refused although the file was opened for writing.
@@ -147,10 +148,11 @@ func (s *shared) mayBeRefused(who dc.Principal) bool { return s.cfg.Worker || s.
 // joinsLocked tells whether a write can be committed along with those that wait. One user's writes must not be lost
 // because another's are refused.
 func (n *inode) joinsLocked(who dc.Principal, h *handle) bool {
-	if n.counted == 0 || h.by == n.writtenBy || !n.fs.mayBeRefused(who) && !n.fs.mayBeRefused(n.writer) {
+	by := n.writes.Author()
+	if n.writes.Bytes() == 0 || h.by == by.Open || !n.fs.mayBeRefused(who) && !n.fs.mayBeRefused(by.Who) {
 		return true
 	}
-	return who.Identity() == n.writer.Identity()
+	return who.Identity() == by.Who.Identity()
 }
 
 // asUser gives ctx the principal of somebody who uses the file, if this node is a worker, whose daemon has no rights

@@ -7,6 +7,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/writes"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -110,7 +111,7 @@ func (h *handle) beforeChange(ctx context.Context, in *fuse.InHeader) error {
 	}
 	h.inode.collectStores(ctx, h.pages)
 	keepsSetID := !h.view.guest && hasFSETID(in)
-	return h.inode.underClaim(ctx, func(uint64) error { return h.inode.dropPrivileges(ctx, keepsSetID) })
+	return h.inode.underClaim(ctx, func(writes.Claim) error { return h.inode.dropPrivileges(ctx, keepsSetID) })
 }
 
 // hasFSETID tells whether the caller is root with CAP_FSETID, for requests in which the kernel does not say so.

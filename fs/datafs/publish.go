@@ -8,56 +8,56 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"missingos/fs/datafs/internal/writes"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
-const (
-	uploads      = 4    // blocks of one file being written at once
-	piecesCommit = 2048 // pieces in one commit
-)
+const uploads = 4 // blocks of one file being written at once
 
-// publish commits what has been written. The caller has the inode's turn. What cannot be committed stays and is tried again by the
-// next publish, except what can never be.
-func (n *inode) publish(ctx context.Context) error {
+// A publisher sends the batches of a file, while its caller has the turn.
+type publisher struct {
+	*inode
+	times     *lastTimes // to be set with the last commit
+	syncing   bool       // for an fsync
+	streaming bool       // only because the buffer fills
+
+	batch writes.Batch
+}
+
+// publish commits what has been written. The caller has the inode's turn. What cannot be committed stays and is tried
+// again by the next publish, except what can never be.
+func (n *inode) publish(ctx context.Context) error { return publisher{inode: n}.run(ctx) }
+
+func (n publisher) run(ctx context.Context) error {
 	n.mu.Lock()
-	if ctx = n.guardLocked(ctx); n.forfeit {
+	if ctx = n.guardLocked(ctx); n.writes.Forfeited() {
 		n.dropLocked(errForfeit)
 	}
-	if n.streaming && n.dirty.end() > n.last.Size {
-		n.flushing.takeWholePages(&n.dirty)
-	} else {
-		n.flushing.absorb(&n.dirty)
-	}
-	behind := len(n.flushingTail) > 0 && len(n.tail) > 0 // appends wait behind some that failed
-	if len(n.flushingTail) == 0 && len(n.tail) > 0 {
-		n.flushingTail, n.tail = n.tail, nil
-	}
-	n.accountLocked()
-	ctx = file.WithAuthor(dc.WithFence(dc.WithPrincipal(ctx, n.writerLocked()), n.fence), n.authorLocked())
-	covered := n.writes
-	if !n.dirty.empty() {
-		covered = 0
-	}
+	more := n.writes.Seal(n.streaming)
+	ctx = dc.WithFence(dc.WithPrincipal(ctx, n.writerLocked()), n.writes.Author().Fence)
+	ctx = file.WithAuthor(ctx, n.authorLocked())
 	n.mu.Unlock()
-	for !n.flushing.empty() {
-		if err := n.publishRuns(ctx); err != nil {
+	for n.next() {
+		send := n.publishRuns
+		if len(n.batch.Tail) > 0 {
+			send = n.publishTail
+		}
+		if err := send(ctx); err != nil {
 			return n.failed(ctx, err)
 		}
 	}
-	if len(n.flushingTail) > 0 {
-		if err := n.publishTail(ctx); err != nil {
-			return n.failed(ctx, err)
-		}
+	if more {
+		return n.run(ctx)
 	}
-	if behind {
-		return n.publish(ctx)
-	}
+	return nil
+}
+
+func (n *publisher) next() (ok bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.unmarkLocked(covered)
-	n.refusal = nil
-	return nil
+	n.batch, ok = n.writes.Next()
+	return ok
 }
 
 // failed looks at why publishing failed: if the file is gone for good, or the lock that it was written under, its data is too.
@@ -68,36 +68,33 @@ func (n *inode) failed(ctx context.Context, err error) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if dc.KindOf(err) != dc.Stale && !refused {
-		n.refusal = n.causeLocked(ctx, err)
-		return n.refusal
+		n.writes.Failed(n.causeLocked(ctx, err))
+		return n.writes.Failure()
 	}
-	if n.guardLocked(ctx); !n.forfeit { // stale handles tell of that, and later ones have lost nothing
-		n.loseLocked(err)
-	}
-	if n.dropLocked(err); refused { // the writer is told the refusal itself; to others dc.Stale says that it is not theirs
+	n.guardLocked(ctx)
+	n.applyLocked(n.writes.Refused(err))
+	if refused { // the writer is told the refusal itself; to others dc.Stale says that it is not theirs
 		return dc.Errorf(dc.Stale, "write", n.ino.String(), "written data was dropped: %v", err)
 	}
 	return err
 }
 
-// known gives the content as far as it is known, and the time of the last write.
-func (n *inode) known() (*file.Content, int64) {
+// known gives the content as far as it is known.
+func (n *inode) known() *file.Content {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.content, n.mtime
+	return n.content
 }
 
-// publishRuns commits the first runs of flushing, which is all of them unless they are very many.
-func (n *inode) publishRuns(ctx context.Context) error {
-	runs := n.flushing.runs[:min(len(n.flushing.runs), piecesCommit)]
-	c, mtime := n.known()
+// publishRuns commits a batch of runs.
+func (n publisher) publishRuns(ctx context.Context) error {
+	runs, mtime, c := n.batch.Runs, n.batch.Mtime, n.known()
 	commit := &file.Commit{Ino: n.ino, Mtime: mtime}
-	last := len(runs) == len(n.flushing.runs)
 	if r := runs[0]; len(runs) == 1 && n.suitsInode(c, r) {
-		commit.InlineOff, commit.Inline = r.off, r.data
-		attr, err := n.commit(ctx, commit, nil, last)
+		commit.InlineOff, commit.Inline = r.Off, r.Data
+		attr, err := n.commit(ctx, commit, nil)
 		if err == nil {
-			n.committed(commit, attr, len(runs))
+			n.committed(commit, attr)
 			return nil
 		}
 		if !errors.Is(err, dc.Conflict) {
@@ -105,12 +102,12 @@ func (n *inode) publishRuns(ctx context.Context) error {
 		}
 		commit.Inline, commit.InlineOff, c = nil, 0, nil
 	}
-	if fold := foldable(c, runs[0].off); fold != nil {
+	if fold := foldable(c, runs[0].Off); fold != nil {
 		runs = slices.Clone(runs)
-		runs[0] = run{c.InlineOff, slices.Concat(fold, runs[0].data)}
+		runs[0] = writes.Run{Off: c.InlineOff, Data: slices.Concat(fold, runs[0].Data)}
 		commit.Fold, commit.FoldLen = c.Attr.Version, int64(len(fold))
 	}
-	durable, err := n.endangers(ctx, runs[0].off)
+	durable, err := n.endangers(ctx, runs[0].Off)
 	if err != nil {
 		return err
 	}
@@ -123,7 +120,7 @@ func (n *inode) publishRuns(ctx context.Context) error {
 			return err
 		}
 	}
-	attr, err := n.commit(ctx, commit, blocks, last)
+	attr, err := n.commit(ctx, commit, blocks)
 	if inline && errors.Is(err, dc.Unsupported) {
 		n.fs.inlinePause.begin()
 		return nil // the runs are still there for the next turn of publish
@@ -131,7 +128,7 @@ func (n *inode) publishRuns(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	n.committed(commit, attr, len(runs))
+	n.committed(commit, attr)
 	return nil
 }
 
@@ -147,21 +144,21 @@ type lastTimes struct {
 func (n *inode) publishBefore(ctx context.Context, set file.SetAttr) (a file.Attr, done bool, err error) {
 	who, _ := dc.PrincipalOf(ctx)
 	times := &lastTimes{set: set, uid: who.UID, fence: dc.FenceOf(ctx)}
+	p := publisher{inode: n}
 	if set.Size == nil && set.Mode == nil && set.UID == nil && set.GID == nil {
-		n.times = times
-		defer func() { n.times = nil }()
+		p.times = times
 	}
-	if err := n.concerns(times.fence, n.publish(ctx)); err != nil || times.done == nil {
+	if err := n.concerns(times.fence, p.run(ctx)); err != nil || times.done == nil {
 		return a, false, err
 	}
 	return *times.done, true, nil
 }
 
 // commit sends c, as ctx's writer. If nothing is to follow it, times that wait go with it, provided that they are the same user's, under the same fence.
-func (n *inode) commit(ctx context.Context, c *file.Commit, blocks [][]byte, last bool) (file.Attr, error) {
+func (n publisher) commit(ctx context.Context, c *file.Commit, blocks [][]byte) (file.Attr, error) {
 	writer, _ := dc.PrincipalOf(ctx)
 	t, dated := n.times, *c
-	alone := t == nil || !last || len(n.flushingTail) > 0 || t.uid != writer.UID || t.fence != dc.FenceOf(ctx)
+	alone := t == nil || !n.batch.Last || t.uid != writer.UID || t.fence != dc.FenceOf(ctx)
 	if !alone {
 		dated.Mtime = time.Now().UnixNano() // of the change of times
 	}
@@ -181,7 +178,7 @@ func (n *inode) commit(ctx context.Context, c *file.Commit, blocks [][]byte, las
 }
 
 // pack cuts runs into blocks and notes in commit which piece lies where; a piece's block is for now its number, from 1.
-func pack(runs []run, commit *file.Commit) [][]byte {
+func pack(runs []writes.Run, commit *file.Commit) [][]byte {
 	var blocks [][]byte
 	var small []byte // the block that small runs are gathered in
 	piece := func(off int64, n int, block int, blockOff int64) {
@@ -194,20 +191,20 @@ func pack(runs []run, commit *file.Commit) [][]byte {
 		}
 	}
 	for _, r := range runs {
-		for len(r.data) > 0 {
-			if part := r.data[:min(len(r.data), dc.MaxBlockBytes)]; len(part) >= dc.MaxBlockBytes/4 || len(runs) == 1 {
+		for len(r.Data) > 0 {
+			if part := r.Data[:min(len(r.Data), dc.MaxBlockBytes)]; len(part) >= dc.MaxBlockBytes/4 || len(runs) == 1 {
 				closeSmall()
 				blocks = append(blocks, part)
-				piece(r.off, len(part), len(blocks), 0)
-				r = run{r.off + int64(len(part)), r.data[len(part):]}
+				piece(r.Off, len(part), len(blocks), 0)
+				r = writes.Run{Off: r.Off + int64(len(part)), Data: r.Data[len(part):]}
 				continue
 			}
-			if len(small)+len(r.data) > dc.MaxBlockBytes {
+			if len(small)+len(r.Data) > dc.MaxBlockBytes {
 				closeSmall()
 			}
-			piece(r.off, len(r.data), len(blocks)+1, int64(len(small)))
-			small = append(small, r.data...)
-			r.data = nil
+			piece(r.Off, len(r.Data), len(blocks)+1, int64(len(small)))
+			small = append(small, r.Data...)
+			r.Data = nil
 		}
 	}
 	closeSmall()
@@ -215,7 +212,7 @@ func pack(runs []run, commit *file.Commit) [][]byte {
 }
 
 // upload writes the blocks, to disk if durable, and puts their names into the commit.
-func (n *inode) upload(ctx context.Context, blocks [][]byte, commit *file.Commit, durable bool) error {
+func (n publisher) upload(ctx context.Context, blocks [][]byte, commit *file.Commit, durable bool) error {
 	commit.Blocks = make([]file.Location, len(blocks))
 	var group errgroup.Group // one that fails does not stop the others: where they got to must be known
 	group.SetLimit(uploads)
@@ -240,31 +237,27 @@ func nameBlocks(commit *file.Commit) {
 	}
 }
 
-// committed takes in that the first runs of flushing are published.
-func (n *inode) committed(commit *file.Commit, attr file.Attr, runs int) {
+// committed takes in that the batch is published.
+func (n publisher) committed(commit *file.Commit, attr file.Attr) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.newsLocked(commit, attr)
-	if n.mtime == commit.Mtime { // what is left needs a time of its own, to make another revision
-		n.mtime++
-	}
-	rest := n.flushing.runs[runs:]
-	n.flushing.giveUpSent()
-	n.flushing = buffer{runs: rest}
-	for _, r := range rest {
-		n.flushing.bytes += int64(len(r.data))
-	}
-	n.accountLocked()
+	n.applyLocked(n.writes.Committed(n.batch, &attr, n.content))
+}
+
+// changedLocked takes in a commit that has no batch.
+func (n *inode) changedLocked(commit *file.Commit, attr file.Attr) {
+	n.newsLocked(commit, attr)
+	n.writes.Changed(&attr, n.content)
 }
 
 // newsLocked takes in the outcome of a commit of our own.
 func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 	n.content = n.content.After(commit, attr)
-	n.order.baseAttr, n.order.baseContent, n.order.sentCtime = attr, n.content, 0
-	n.trackOwnLocked(attr)
+	n.unsynced.trackOwn(n.last.Revision(), attr.Revision())
 	n.advancePagesLocked(attr.Version-1, attr.Version)
-	if len(n.writers) == 1 {
-		n.writers[0].task.madeVersion(n.ino, attr.Version)
+	if writers := n.writes.Writers(); len(writers) == 1 {
+		writers[0].Task.madeVersion(n.ino, attr.Version)
 	}
 	if attr.Version >= n.last.Version {
 		n.setLastLocked(attr)
@@ -276,23 +269,14 @@ func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 			n.copies.doubts++
 			n.copies.moved = n.copies.doubts
 		}
-		if l.Durable {
-			n.durable = l.Block
-		} else {
-			n.unsynced, n.commits = append(n.unsynced, l), n.commits+1
-		}
-	}
-	n.keepUnsyncedLocked()
-	if len(n.dirty.runs)+len(n.tail) > 0 {
-		n.since = timeOf(n.mtime)
+		n.unsynced.add(l)
 	}
 }
 
-// publishTail appends what waits to be appended.
-func (n *inode) publishTail(ctx context.Context) error {
-	tail := n.flushingTail
-	c, mtime := n.known()
-	add := file.Append{Ino: n.ino, Mtime: mtime}
+// publishTail commits a batch of appends.
+func (n publisher) publishTail(ctx context.Context) error {
+	tail, c := n.batch.Tail, n.known()
+	add := file.Append{Ino: n.ino, Mtime: n.batch.Mtime}
 	if len(tail) <= dc.InlineFileBytes && (c == nil || fitsInline(c, c.Attr.Size, len(tail))) {
 		add.Inline = tail
 		attr, off, err := n.fs.cfg.Service.Append(ctx, add)
@@ -326,41 +310,27 @@ func (n *inode) publishTail(ctx context.Context) error {
 	return n.appended(&file.Commit{Blocks: []file.Location{l}, Pieces: []file.Piece{p}}, attr, err)
 }
 
-// appended takes in the outcome of an append. An append whose outcome is unknown is not tried again, or it could happen twice.
-func (n *inode) appended(commit *file.Commit, attr file.Attr, err error) error {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if _, ok := errors.AsType[unsentError](err); ok {
-		return err
+// appended takes in the outcome of an append.
+func (n publisher) appended(commit *file.Commit, attr file.Attr, err error) error {
+	if err == nil {
+		n.committed(commit, attr)
+		return nil
 	}
-	if err != nil {
-		switch dc.KindOf(err) {
-		case dc.Unavailable, dc.Interrupted, dc.Internal:
-			n.failTree(err)
-			n.noteDropLocked(err)
-			n.flushingTail = nil
-			n.accountLocked()
-			n.loseLocked(dc.Errorf(dc.Unavailable, "append", n.ino.String(), "it is unknown whether %d bytes were appended: %w", len(commit.Inline)+appendedBytes(commit), err))
-		}
-		return err
+	_, unsent := errors.AsType[unsentError](err)
+	if kind := dc.KindOf(err); !unsent && (kind == dc.Unavailable || kind == dc.Interrupted || kind == dc.Internal) {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		n.failTree(err)
+		n.applyLocked(n.writes.Unanswered(err, dc.Errorf(dc.Unavailable, "append", n.ino.String(),
+			"it is unknown whether %d bytes were appended: %w", len(n.batch.Tail), err)))
 	}
-	n.newsLocked(commit, attr)
-	n.flushingTail = nil
-	n.accountLocked()
-	return nil
-}
-
-func appendedBytes(c *file.Commit) int {
-	if len(c.Pieces) == 0 {
-		return 0
-	}
-	return int(c.Pieces[0].Len)
+	return err
 }
 
 // causeLocked returns the full disk instead of a timeout if an earlier attempt has used the time up, waiting for room.
 func (n *inode) causeLocked(ctx context.Context, err error) error {
-	if end, ok := ctx.Deadline(); ok && !time.Now().Before(end) && errors.Is(n.refusal, dc.NoSpace) {
-		return n.refusal
+	if end, ok := ctx.Deadline(); ok && !time.Now().Before(end) && errors.Is(n.writes.Failure(), dc.NoSpace) {
+		return n.writes.Failure()
 	}
 	return err
 }

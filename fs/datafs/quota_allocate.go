@@ -6,6 +6,7 @@ import (
 	"iter"
 	"slices"
 
+	"missingos/fs/datafs/internal/writes"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -78,7 +79,7 @@ func (n *inode) fillHoles(ctx context.Context, off, end int64, keepSize bool) er
 func zeroPieces(c *file.Content, off, end int64) (pieces []file.Piece, next int64) {
 	for from, to := range holes(c, off, end) {
 		for ; from < to; from += dc.MaxBlockBytes {
-			if len(pieces) == piecesCommit {
+			if len(pieces) == writes.MaxPieces {
 				return pieces, from
 			}
 			pieces = append(pieces, file.Piece{Off: from, Len: min(to-from, dc.MaxBlockBytes)})
@@ -113,6 +114,6 @@ func (n *inode) commitZeros(ctx context.Context, c file.Commit) error {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.newsLocked(&c, attr)
+	n.changedLocked(&c, attr)
 	return nil
 }

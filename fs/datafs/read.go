@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"missingos/fs/datafs/internal/writes"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -18,49 +19,27 @@ func timeOf(unixNano int64) time.Time { return time.Unix(0, unixNano) }
 type view struct {
 	content *file.Content
 	source  source
-	local   []buffer // later ones over earlier ones
-	localTo int64    // the end of what is written and not published
-	tail    []byte   // at the end of the committed content
+	local   writes.View
 }
 
-// size is the file's length in this view.
-func (v *view) size() int64 { return max(v.content.Attr.Size, v.localTo) + int64(len(v.tail)) }
-
 // look takes a view for reading [off, end).
-func (n *inode) look(ctx context.Context, off, end int64) (*view, error) {
-	for checked := uint64(0); ; {
+func (n *inode) look(ctx context.Context, off, end int64) (_ *view, err error) {
+	for err == nil {
 		n.mu.Lock()
-		if c := n.content; c != nil && c.From <= off && off < c.To {
-			if c.Attr.Version > checked && n.mayBeOvertakenLocked(c.Attr) {
-				n.mu.Unlock()
-				if err := n.dropOvertaken(ctx, c.Attr); err != nil {
-					return nil, err
-				}
-				checked = c.Attr.Version
-				continue
-			}
-			v := &view{content: c, localTo: n.writtenEndLocked()}
-			v.local = []buffer{n.flushing.cut(off, end), n.dirty.cut(off, end)}
-			v.tail = append(append(v.tail, n.flushingTail...), n.tail...)
-			if n.refusesLocked(n.fence) {
-				v = &view{content: c}
-			}
-			v.source = n.fs.blocks.sourceOf(ctx, n.ino, &n.last)
+		switch c := n.content; {
+		case c == nil || off < c.From || off >= c.To:
+			n.mu.Unlock()
+			err = n.fetch(ctx, off)
+		case n.writes.BeforeView(&n.last, n.bufferClaim) != writes.None:
+			n.mu.Unlock()
+			err = n.removeObstacle(ctx)
+		default:
+			v := &view{c, n.fs.blocks.sourceOf(ctx, n.ino, &n.last), n.writes.View(c.Attr.Size, off, end)}
 			n.mu.Unlock()
 			return v, nil
 		}
-		moving := len(n.flushingTail) > 0
-		n.mu.Unlock()
-		if moving { // content fetched now might have the tail in it, or not
-			if err := n.begin(ctx); err != nil {
-				return nil, err
-			}
-			n.end()
-		}
-		if err := n.fetch(ctx, off); err != nil {
-			return nil, err
-		}
 	}
+	return nil, err
 }
 
 // forget drops content that turned out to be old.
@@ -114,7 +93,7 @@ func (n *inode) read(ctx context.Context, off int64, dst []byte) (int, error) {
 
 // readView reads from a view, up to the end of what its content covers.
 func (n *inode) readView(ctx context.Context, v *view, off int64, dst []byte) (int, error) {
-	end := min(off+int64(len(dst)), v.size())
+	end := min(off+int64(len(dst)), v.local.Size)
 	if end <= off {
 		return 0, nil
 	}
@@ -130,13 +109,7 @@ func (n *inode) readView(ctx context.Context, v *view, off int64, dst []byte) (i
 			n.forget(v.content)
 		}
 	}
-	for i := range v.local {
-		v.local[i].overlay(off, dst)
-	}
-	if len(v.tail) > 0 {
-		t := buffer{runs: []run{{v.size() - int64(len(v.tail)), v.tail}}}
-		t.overlay(off, dst)
-	}
+	v.local.Overlay(off, dst)
 	return len(dst), nil
 }
 

@@ -175,10 +175,7 @@ func (f *FS) resumeHandle(n *inode, s savedHandle) *handle {
 		n.earliest = h
 	}
 	if s.Refused != "" {
-		if n.lost == nil {
-			n.lost = map[dc.Fence]error{}
-		}
-		n.lost[h.condition()] = dc.Errorf(s.Kind, "", "", "%s", s.Refused)
+		n.writes.SetLost(h.condition(), dc.Errorf(s.Kind, "", "", "%s", s.Refused))
 	}
 	return h
 }
@@ -283,14 +280,14 @@ func (h *handle) load() error {
 	f.quotas.note(c.Attr)
 	n.learn(&c)
 	n.mu.Lock()
-	n.fresh, n.tracked = n.fresh || isFresh(c.Attr), c.Attr.Revision()
+	n.unsynced.opened(c.Attr)
 	earliest := n.earliest
 	n.mu.Unlock()
 	if earliest != nil {
 		if err := earliest.view.checkCommitted(ctx, n.ino, earliest.number); errors.Is(err, dc.Stale) {
 			n.locked.Store(true)
 			n.mu.Lock()
-			n.forfeitLocked()
+			n.writes.Forfeit()
 			earliest.pages.Inherit(0)
 			n.mu.Unlock()
 		} else if err != nil {

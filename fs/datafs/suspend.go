@@ -57,7 +57,7 @@ type savedHandle struct {
 	Owners  []file.Lock  `json:",omitempty"` // that hold locks through it, as of inode.allOf
 	Losses  uint64       `json:",omitempty"` // see handle.lossesAdded
 	Dropped string       `json:",omitempty"` // for its next fsync
-	Refused string       `json:",omitempty"` // see inode.lost
+	Refused string       `json:",omitempty"` // see writes.File.Lost
 	Kind    dc.Kind      `json:",omitempty"` // of that error
 }
 
@@ -227,10 +227,11 @@ func (h *handle) save() savedHandle {
 	<-n.locking
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if s.Dropped = textOf(h.dropped); h.drops != n.drops {
-		s.Dropped = textOf(n.lastDrop)
+	s.Dropped = textOf(h.dropped)
+	if drops, last := n.writes.Drops(); h.drops != drops {
+		s.Dropped = textOf(last)
 	}
-	if err := n.lost[h.condition()]; err != nil && h.writable {
+	if err := n.writes.Lost(h.condition()); err != nil && h.writable {
 		s.Refused, s.Kind = textOf(err), dc.KindOf(err)
 	}
 	return s

@@ -10,6 +10,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sync/errgroup"
 
+	"missingos/fs/datafs/internal/writes"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
@@ -162,7 +163,7 @@ func (n *inode) expectWrite(ctx context.Context, fence dc.Fence) error {
 	}
 	n.mu.Lock()
 	next := n
-	if len(n.dirty.runs)+len(n.flushing.runs) >= piecesCommit/2 { // several commits would go by offset, not by age
+	if n.writes.Pieces() >= writes.MaxPieces/2 { // several commits would go by offset, not by age
 		next = nil
 	}
 	n.mu.Unlock()
@@ -252,8 +253,9 @@ func (w bufferWriter) Lost(inos []file.Ino) {
 			w.fs.markWritebackLoss(ino)
 			n.locked.Store(true)
 			n.mu.Lock()
-			n.forfeitLocked()
-			n.last, n.content, n.tracked = file.Attr{Ino: ino}, nil, file.Revision{}
+			n.writes.Forfeit()
+			n.last, n.content, n.unsynced.tracked = file.Attr{Ino: ino}, nil, file.Revision{}
+			n.writes.Saw(&n.last)
 			n.pages.Reverted()
 			n.mu.Unlock()
 		}

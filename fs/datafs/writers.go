@@ -8,41 +8,20 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"missingos/fs/datafs/internal/marks"
+	"missingos/fs/datafs/internal/writes"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
-// inodeWriters says whose writes an inode has buffered, and what has become of earlier ones. It is under inode.mu.
-type inodeWriters struct {
-	writers  []writer
-	writes   uint64 // counts the writes that were buffered
-	refusal  error  // why the last attempt to publish has failed
-	drops    int    // how often acknowledged writes were dropped
-	lastDrop error
-}
-
 // A writer is a task, or the node's own mount, that has buffered writes to a file.
-type writer struct {
-	task   *task
-	slot   marks.Slot
-	last   uint64 // inodeWriters.writes after its last one
-	marked bool
-	warned bool // an fsync of it has failed since
-}
+type writer = writes.Writer[*task]
 
 // markLocked comes before a write of t is acknowledged.
 func (n *inode) markLocked(t *task) {
-	i := slices.IndexFunc(n.writers, func(w writer) bool { return w.task == t })
-	if i < 0 {
-		i, n.writers = len(n.writers), append(n.writers, writer{task: t})
-	}
-	w := &n.writers[i]
-	n.writes++
-	if w.last, w.warned = n.writes, false; !w.marked {
+	if w := n.writes.Writer(t); w != nil && !w.Marked {
 		var err error
-		w.slot, err = n.fs.losses.table.Load().Put(0, t.id().mark(markDirty, uint64(n.ino)))
-		w.marked = err == nil
+		w.Mark, err = n.fs.losses.table.Load().Put(0, t.id().mark(markDirty, uint64(n.ino)))
+		w.Marked = err == nil
 	}
 }
 
@@ -50,25 +29,33 @@ func (n *inode) markLocked(t *task) {
 func (n *inode) unmarked() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return slices.ContainsFunc(n.writers, func(w writer) bool { return !w.marked })
+	return slices.ContainsFunc(n.writes.Writers(), func(w writer) bool { return !w.Marked })
 }
 
-// unmarkLocked notes that none of the first so many writes is buffered any more.
-func (n *inode) unmarkLocked(writes uint64) {
-	n.writers = slices.DeleteFunc(n.writers, func(w writer) bool {
-		if w.last <= writes {
-			n.fs.losses.table.Load().Remove(w.slot)
-		}
-		return w.last <= writes
-	})
+// applyLocked follows an event of the buffer.
+func (n *inode) applyLocked(e writes.Effects[*task]) {
+	if e.Dropped != nil {
+		n.noteDropLocked(e.Lost, e.Dropped)
+		n.changedAroundPagesLocked()
+	}
+	for _, w := range e.Released {
+		n.fs.losses.table.Load().Remove(w.Mark)
+	}
+	n.fs.dirtyBytes.Add(e.Growth)
+	if now := n.writes.Bytes(); e.Growth != 0 && (now == 0 || now == e.Growth) {
+		n.fs.deferred.note(n, now > 0)
+	}
 }
+
+// dropLocked gives up what is not published. The caller has the turn.
+func (n *inode) dropLocked(cause error) { n.applyLocked(n.writes.Drop(cause)) }
 
 // authorLocked gives the tasks among the writers, or nil.
 func (n *inode) authorLocked() file.Author {
 	var all tasks
-	for _, w := range n.writers {
-		if w.task != nil {
-			all = append(all, w.task)
+	for _, w := range n.writes.Writers() {
+		if w.Task != nil {
+			all = append(all, w.Task)
 		}
 	}
 	if len(all) == 0 {
@@ -77,27 +64,20 @@ func (n *inode) authorLocked() file.Author {
 	return all
 }
 
-// noteDropLocked comes before buffered writes are given up.
-func (n *inode) noteDropLocked(cause error) {
+// noteDropLocked records a loss for the time after the file is closed.
+func (n *inode) noteDropLocked(lost []writer, cause error) {
 	kind := dc.KindOf(cause)
 	expected := kind == dc.Stale || kind == dc.Denied // its writers know that they must read the file again
-	if slices.ContainsFunc(n.writers, func(w writer) bool { return w.task != nil && w.task.replaced.Load() }) {
+	if slices.ContainsFunc(lost, func(w writer) bool { return w.Task != nil && w.Task.replaced.Load() }) {
 		expected = false
 	}
-	for _, w := range n.writers {
-		loss := fileLoss{by: w.task.id(), cause: cause, warned: w.warned, unnoticed: !expected && !w.warned}
+	for _, w := range lost {
+		loss := fileLoss{by: w.Task.id(), cause: cause, warned: w.Warned, unnoticed: !expected && !w.Warned}
 		if kind == dc.Stale {
-			loss.fence = n.fence
+			loss.fence = n.writes.Author().Fence
 		}
-		n.noteLossLocked(loss)
+		n.fs.losses.add(n.ino, loss)
 	}
-}
-
-func (n *inode) noteLossLocked(loss fileLoss) {
-	if loss.fence.IsZero() {
-		n.drops, n.lastDrop = n.drops+1, loss.cause
-	}
-	n.fs.losses.add(n.ino, loss)
 }
 
 // dropRefused gives up the buffered writes if an fsync has failed for each of their writers since, as Linux does after
@@ -108,7 +88,7 @@ func (n *inode) dropRefused(ctx context.Context, cause error) bool {
 	}
 	defer n.end()
 	n.mu.Lock()
-	reported := len(n.writers) > 0 && !slices.ContainsFunc(n.writers, func(w writer) bool { return !w.warned })
+	reported := n.writes.AllWarned()
 	if reported {
 		n.dropLocked(cause)
 	}
@@ -123,14 +103,12 @@ func (n *inode) dropRefused(ctx context.Context, cause error) bool {
 // losePages notes that stores to a mapping could not be written back. The kernel takes their pages to be clean.
 func (f *FS) losePages(ino file.Ino, by attemptID) {
 	loss := fileLoss{by: by, cause: errors.New("a mapped page was not written back")}
-	n := f.open(ino)
-	if n == nil {
-		f.losses.add(ino, loss)
-		return
+	if n := f.open(ino); n != nil {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		n.writes.CountDrop(loss.cause)
 	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.noteLossLocked(loss)
+	f.losses.add(ino, loss)
 }
 
 // fsync makes the file durable. It fails if writes to the file were dropped on this node since the handle's open or
@@ -155,15 +133,16 @@ func (h *handle) fsync(ctx context.Context, cancel <-chan struct{}, in *fuse.InH
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	cause := cmp.Or(n.fs.losses.report(h), h.dropped)
-	if h.dropped = nil; h.drops != n.drops {
-		h.drops, cause = n.drops, n.lastDrop
+	h.dropped = nil
+	if drops, last := n.writes.Drops(); h.drops != drops {
+		h.drops, cause = drops, last
 	}
 	if cause != nil {
 		err = cmp.Or[error](err, dc.Errorf(dc.Internal, "fsync", n.ino.String(),
 			"earlier writes to the file on this node were lost (%v); check its content", cause))
 	}
-	if i := slices.IndexFunc(n.writers, func(w writer) bool { return w.task == t }); i >= 0 && err != nil {
-		n.writers[i].warned = true
+	if w := n.writes.Writer(t); w != nil && err != nil {
+		w.Warned = true
 	}
 	return err
 }

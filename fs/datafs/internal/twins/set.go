@@ -186,12 +186,13 @@ func (s *Set) Doubt() *Doubt {
 }
 
 // ReplaceDoubt does nothing unless was is the present one.
-func (s *Set) ReplaceDoubt(was, now *Doubt) {
+func (s *Set) ReplaceDoubt(was, now *Doubt) (replaced bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.doubt == was {
+	if replaced = s.doubt == was; replaced {
 		s.doubt = now
 	}
+	return replaced
 }
 
 // Covers tells whether each page that p touches at off has a twin or a checksum.

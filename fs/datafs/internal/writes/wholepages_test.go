@@ -1,4 +1,4 @@
-package datafs
+package writes
 
 import (
 	"bytes"
@@ -34,8 +34,8 @@ func TestOnlyTheLastPartialPageOfAStreamIsHeldBack(t *testing.T) {
 			t.Errorf("%s: %d bytes held back, %d taken up to %d", name, dirty.bytes, flushing.bytes, flushing.end())
 		}
 		got := make([]byte, len(want))
-		flushing.overlay(0, got)
-		if dirty.overlay(0, got); !bytes.Equal(got, want) {
+		View{runs: append(flushing.runs, dirty.runs...)}.Overlay(0, got)
+		if !bytes.Equal(got, want) {
 			t.Errorf("%s: the bytes have changed", name)
 		}
 	}
