@@ -101,8 +101,8 @@ func (n *inode) doubtPages(ctx context.Context) error {
 func (n *inode) changesSince(ctx context.Context, paged, version uint64) (doubt *twins.Doubt, err error) {
 	n.pages.Share() // pages that are read from now on get twins
 	doubt = &twins.Doubt{}
-	if log := n.fs.writeLog; log != nil && paged != 0 && n.pages.Mappable() {
-		doubt.Changed, doubt.Known, err = log.Written(ctx, n.ino, paged, version)
+	if n.fs.writeLog != nil && paged != 0 && n.pages.Mappable() {
+		doubt.Changed, doubt.Known, err = n.writtenByOthers(ctx, paged, version)
 	}
 	return doubt, err
 }

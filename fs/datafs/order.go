@@ -14,6 +14,20 @@ type WriteLog interface {
 	Written(ctx context.Context, ino file.Ino, after, upTo uint64) (_ []file.Range, known bool, _ error)
 }
 
+type othersLog interface {
+	WrittenExcept(ctx context.Context, ino file.Ino, after, upTo uint64, ctimes []int64) ([]file.Range, bool, error)
+}
+
+// writtenByOthers asks the WriteLog, and leaves out this node's commits whose answers were lost.
+func (n *inode) writtenByOthers(ctx context.Context, after, upTo uint64) (_ []file.Range, known bool, _ error) {
+	n.mu.Lock()
+	own := n.writes.Sent()
+	if n.mu.Unlock(); len(own) > 0 && n.fs.othersLog != nil {
+		return n.fs.othersLog.WrittenExcept(ctx, n.ino, after, upTo, own)
+	}
+	return n.fs.writeLog.Written(ctx, n.ino, after, upTo)
+}
+
 // bufferClaim gives the present state of file.ClaimBuffer.
 func (n *inode) bufferClaim() writes.Claim {
 	modes, grant, ok := n.claimed()
@@ -192,7 +206,7 @@ func (n *inode) adopt(ctx context.Context) (overtaken bool, err error) {
 // overtaken gets a check its answer from the leader's log, or else from the extents, of which c is a page.
 func (n *inode) overtaken(ctx context.Context, check writes.Check, c *file.Content) (bool, error) {
 	if after, upTo, matter := check.Versions(); matter && n.fs.writeLog != nil {
-		if changes, known, err := n.fs.writeLog.Written(ctx, n.ino, after, upTo); known || err != nil {
+		if changes, known, err := n.writtenByOthers(ctx, after, upTo); known || err != nil {
 			return check.OvertakenBy(changes), err
 		}
 	}

@@ -21,6 +21,7 @@ type features struct {
 	lockLister   lockLister
 	moves        Moves
 	opens        openCounter
+	othersLog    othersLog
 	permits      Permits
 	quotaReader  QuotaReader
 	readPermits  readPermitter
@@ -54,6 +55,7 @@ func featuresOf(s Service) (f features) {
 	f.lockLister, _ = s.(lockLister)
 	f.moves, _ = s.(Moves)
 	f.opens, _ = s.(openCounter)
+	f.othersLog, _ = s.(othersLog)
 	f.permits, _ = s.(Permits)
 	f.quotaReader, _ = s.(QuotaReader)
 	f.readPermits, _ = s.(readPermitter)

@@ -118,9 +118,18 @@ func (d *Data) Content(ctx context.Context, ino file.Ino, from int64) (file.Cont
 
 // Written tells which bytes of ino were changed after one version up to another, if the leader still knows.
 func (d *Data) Written(ctx context.Context, ino file.Ino, after, upTo uint64) (_ []file.Range, known bool, _ error) {
+	return d.WrittenExcept(ctx, ino, after, upTo, nil)
+}
+
+// WrittenExcept is [Data.Written] without the commits that have one of the ctimes. A leader before 0.15 includes them.
+func (d *Data) WrittenExcept(
+	ctx context.Context, ino file.Ino, after, upTo uint64, ctimes []int64,
+) (_ []file.Range, known bool, _ error) {
 	var out *dcpb.DataWrittenReply
 	err := d.query(ctx, ino, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
-		out, err = s.Written(ctx, &dcpb.DataWrittenRequest{Header: h, Ino: uint64(ino), After: after, UpTo: upTo})
+		out, err = s.Written(ctx, &dcpb.DataWrittenRequest{
+			Header: h, Ino: uint64(ino), After: after, UpTo: upTo, ExceptCtimes: ctimes,
+		})
 		return err
 	})
 	if errors.Is(err, dc.Unsupported) { // the leader runs 0.12

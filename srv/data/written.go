@@ -2,6 +2,7 @@ package data
 
 import (
 	"context"
+	"slices"
 	"sync"
 
 	"missingos/srv/dc"
@@ -12,6 +13,9 @@ import (
 
 // maxWrittenRanges bounds each list of a writeLog. A version without ranges counts as one.
 const maxWrittenRanges = 32_768
+
+// maxExceptCtimes bounds the work for one request. A mount sends fewer.
+const maxExceptCtimes = 512
 
 // A writeLog has the last changes of a group's files, for nodes that have lost a claim (docs/design/files.md#claims).
 // Every replica keeps one, since claims are often lost with a leader.
@@ -49,15 +53,19 @@ func (l *writeLog) add(w data.Written) {
 	}
 }
 
-// between returns what has changed after one version of a file up to another, if it has all of those.
-func (l *writeLog) between(ino file.Ino, after, upTo uint64) (ranges []file.Range, known bool) {
+// between returns what has changed after one version of a file up to another, if it has all of those. It leaves
+// out the changes with some ctimes.
+func (l *writeLog) between(ino file.Ino, after, upTo uint64, except []int64) (ranges []file.Range, known bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	found := map[uint64]bool{}
 	for _, list := range []*writtenList{&l.plain, &l.fragmented} {
 		for _, w := range list.versions {
 			if w.Ino == ino && after < w.Version && w.Version <= upTo {
-				found[w.Version], ranges = true, append(ranges, w.Ranges...)
+				found[w.Version] = true
+				if !slices.Contains(except, w.Ctime) {
+					ranges = append(ranges, w.Ranges...)
+				}
 			}
 		}
 	}
@@ -73,7 +81,7 @@ func (s *Service) Written(_ context.Context, q *dcpb.DataWrittenRequest) (*dcpb.
 	if err != nil {
 		return nil, err
 	}
-	ranges, known := s.writeLog(r.Group()).between(file.Ino(q.Ino), q.After, q.UpTo)
+	ranges, known := s.writeLog(r.Group()).between(file.Ino(q.Ino), q.After, q.UpTo, q.ExceptCtimes[:min(len(q.ExceptCtimes), maxExceptCtimes)])
 	out := &dcpb.DataWrittenReply{Known: known}
 	for _, r := range ranges {
 		out.Ranges = append(out.Ranges, &dcpb.DataRange{From: r.From, To: r.To})

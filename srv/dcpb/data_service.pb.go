@@ -3450,8 +3450,9 @@ type DataWrittenRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Ino           uint64                 `protobuf:"varint,2,opt,name=ino,proto3" json:"ino,omitempty"`
-	After         uint64                 `protobuf:"varint,3,opt,name=after,proto3" json:"after,omitempty"`           // a version of the file
-	UpTo          uint64                 `protobuf:"varint,4,opt,name=up_to,json=upTo,proto3" json:"up_to,omitempty"` // a later one
+	After         uint64                 `protobuf:"varint,3,opt,name=after,proto3" json:"after,omitempty"`                                          // a version of the file
+	UpTo          uint64                 `protobuf:"varint,4,opt,name=up_to,json=upTo,proto3" json:"up_to,omitempty"`                                // a later one
+	ExceptCtimes  []int64                `protobuf:"varint,5,rep,packed,name=except_ctimes,json=exceptCtimes,proto3" json:"except_ctimes,omitempty"` // of commits that are left out; before 0.15 a leader includes them
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3512,6 +3513,13 @@ func (x *DataWrittenRequest) GetUpTo() uint64 {
 		return x.UpTo
 	}
 	return 0
+}
+
+func (x *DataWrittenRequest) GetExceptCtimes() []int64 {
+	if x != nil {
+		return x.ExceptCtimes
+	}
+	return nil
 }
 
 type DataWrittenReply struct {
@@ -9277,12 +9285,13 @@ const file_data_service_proto_rawDesc = "" +
 	"\x0fDataSharedSpace\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x12\n" +
-	"\x04part\x18\x03 \x01(\x01R\x04part\"x\n" +
+	"\x04part\x18\x03 \x01(\x01R\x04part\"\x9d\x01\n" +
 	"\x12DataWrittenRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x14\n" +
 	"\x05after\x18\x03 \x01(\x04R\x05after\x12\x13\n" +
-	"\x05up_to\x18\x04 \x01(\x04R\x04upTo\"R\n" +
+	"\x05up_to\x18\x04 \x01(\x04R\x04upTo\x12#\n" +
+	"\rexcept_ctimes\x18\x05 \x03(\x03R\fexceptCtimes\"R\n" +
 	"\x10DataWrittenReply\x12\x14\n" +
 	"\x05known\x18\x01 \x01(\bR\x05known\x12(\n" +
 	"\x06ranges\x18\x02 \x03(\v2\x10.dc.v1.DataRangeR\x06ranges\"/\n" +

@@ -10,13 +10,14 @@ type Written struct {
 	Ino        file.Ino
 	Version    uint64
 	Ranges     []file.Range
-	Fragmented bool // the file has more extents than a node knows at a time
+	Fragmented bool  // the file has more extents than a node knows at a time
+	Ctime      int64 // of the change
 }
 
 // nextVersion gives a regular file its next version. The caller stores in.
 func (o *operation) nextVersion(in *command.DataInode, changed ...file.Range) {
 	in.Version++
-	o.tx.Emit(Written{inoOf(in), in.Version, changed, in.Extents > file.MaxExtentsPage})
+	o.tx.Emit(Written{inoOf(in), in.Version, changed, in.Extents > file.MaxExtentsPage, o.now})
 }
 
 // rangesOf returns the bytes that a commit changes. An inline run that it only moves into a block is not among them.

@@ -44,6 +44,9 @@ func (o *order) Ordered(c Claim) bool { return c.Off || c.Grant != 0 && c.Grant 
 // Own tells that a version was made by a commit of this node whose answer was lost.
 func (o *order) Own(a *file.Attr) bool { return slices.Contains(o.sent, a.Ctime) }
 
+// Sent gives the ctimes of all such commits.
+func (o *order) Sent() []int64 { return slices.Clone(o.sent) }
+
 // A Check finds out whether another node has overtaken the unpublished writes. Its methods need no lock.
 // [File.Passed] or [File.Refused] follows, unless it gets no answer.
 type Check struct {
