@@ -156,6 +156,9 @@ func (h *handle) write(ctx context.Context, in *fuse.WriteIn, data []byte) error
 	if raced && through { // without twins, a store to a page that lacks the write would undo it
 		n.makeTwins(ctx, p, use.From, use.To)
 	}
+	if through {
+		p.Twins.Writing(use.From, use.To)
+	}
 
 	n.collectStores(ctx, p)
 	err := h.buffer(ctx, in, data, route, applied)

@@ -21,6 +21,14 @@ type Set struct {
 	sums  pageSums        // of pages for whose twins there was no room
 	fills Mark
 	doubt *Doubt // nil if the pages lack nothing
+
+	writes []write
+}
+
+// A write is bytes that write(2) has put into the pages, and that their twins lack.
+type write struct {
+	file.Range
+	began Mark
 }
 
 // A Mark is a moment in the life of a Set. It counts the pages that were read or written.
@@ -88,11 +96,22 @@ func (s *Set) Gave(off int64, p []byte, wanted bool) {
 	}
 }
 
+// Writing comes before the file takes a write that the kernel has put into its pages. Wrote or a drop must follow.
+func (s *Set) Writing(from, to int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.pages) > 0 {
+		s.fills++
+		s.writes = append(s.writes, write{file.Range{From: from, To: to}, s.fills})
+	}
+}
+
 // Wrote notes that the kernel has p, at off, in its cache, and that the file has it too. mapped says that it has
 // written pages back, of which only the file's last can be short.
 func (s *Set) Wrote(off int64, p []byte, mapped, wanted bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.writes = slices.DeleteFunc(s.writes, func(w write) bool { return off <= w.From && w.To <= off+int64(len(p)) })
 	if !wanted && s.emptyLocked() {
 		return
 	}
@@ -175,6 +194,7 @@ func (s *Set) Dropped(at Mark) {
 		}
 	}
 	maps.DeleteFunc(s.sums, func(_ int64, run *sumRun) bool { return run.filled <= at })
+	s.writes = slices.DeleteFunc(s.writes, func(w write) bool { return w.began <= at })
 	s.doubt = nil
 }
 
@@ -216,13 +236,17 @@ func (s *Set) Clash(present []byte, off int64, p []byte) bool {
 		if tw := s.pages[page]; tw != nil {
 			was, is := tw.data[part.off-page:], present[part.off-off:]
 			for i, stored := range part.data {
-				if stored != was[i] && is[i] != was[i] {
+				if stored != was[i] && is[i] != was[i] && !s.writtenLocked(part.off+int64(i)) {
 					return true
 				}
 			}
 		}
 	}
 	return false
+}
+
+func (s *Set) writtenLocked(off int64) bool {
+	return slices.ContainsFunc(s.writes, func(w write) bool { return w.From <= off && off < w.To })
 }
 
 // Merge lays the bytes that were stored to the pages p over present, which is the file's bytes in the same place, at
