@@ -243,6 +243,7 @@ func (c claimHolder) Recall(ctx context.Context, ino file.Ino, recalled file.Cla
 // handOverWrites publishes what was written to a file, through mappings too. Writes go on during the first of its two
 // flushes, so that nodes which write at the same time each get a batch through, and not one write a turn.
 func (c claimHolder) handOverWrites(ctx context.Context, ino file.Ino, stop func()) {
+	defer c.fs.beginRecall(ino)()
 	if n := c.fs.open(ino); n != nil {
 		n.pages.Share()
 		pollUntil(ctx, grantLag, func() bool { return n.claiming.Load() == 0 })
@@ -260,6 +261,20 @@ func (c claimHolder) handOverWrites(ctx context.Context, ino file.Ino, stop func
 		if err := n.handOver(ctx); err != nil {
 			c.fs.cfg.Log.Warn("written data could not be published for another writer", "inode", uint64(ino), "err", err)
 		}
+	}
+}
+
+// beginRecall has a file count as shared if it is opened before end is called. Such an open still has the claim, but
+// the recall does not collect its stores.
+func (f *FS) beginRecall(ino file.Ino) (end func()) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.recalled = append(f.recalled, ino)
+	return func() {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		i := slices.Index(f.recalled, ino)
+		f.recalled = slices.Delete(f.recalled, i, i+1)
 	}
 }
 

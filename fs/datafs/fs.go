@@ -138,6 +138,7 @@ type shared struct {
 	tasksAdopted chan struct{}
 
 	mu       sync.Mutex
+	recalled []file.Ino // see beginRecall
 	inodes   map[file.Ino]*inode
 	released sync.Cond // when one has left inodes
 	last     uint64    // counts handles

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -73,6 +74,9 @@ func (f *FS) acquire(c *file.Content) *inode {
 		n.loading = make(chan struct{}, 1)
 		n.unsynced.opened(c.Attr)
 		n.quotas = inodeQuotas{counted: c.Attr.Quotas, limits: c.Attr.Quotas, base: c.Attr.Allocated}
+		if slices.Contains(f.recalled, n.ino) {
+			n.pages.Share()
+		}
 		f.inodes[n.ino] = n
 		chans.Wake(f.firstOpen)
 	}
@@ -210,6 +214,10 @@ func (n *inode) setAttr(ctx context.Context, set file.SetAttr) (file.Attr, error
 		return file.Attr{}, err
 	}
 	defer n.end()
+	if set.Size != nil {
+		n.truncating(true)
+		defer n.truncating(false)
+	}
 	setID := set.Mode != nil && *set.Mode&(unix.S_ISUID|unix.S_ISGID) != 0
 	if setID {
 		defer n.forgetPrivileges()
@@ -237,6 +245,12 @@ func (n *inode) setAttr(ctx context.Context, set file.SetAttr) (file.Attr, error
 		}
 	}
 	return a, nil
+}
+
+func (n *inode) truncating(underWay bool) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.writes.Truncating(underWay)
 }
 
 // flush publishes everything written so far.

@@ -66,6 +66,16 @@ func (n *inode) awaitStores(ctx context.Context, by *connPages) error {
 // followChange has the kernels take in another node's change: they learn the size, and drop their pages.
 func (n *inode) followChange(ctx context.Context) {
 	later := n.claiming.Load() == 0 // else the change was published because a write of this node comes after it
+	// No page is written back during a truncation, which may be waiting for the node that has made the change.
+	ctx, stopWaiting := context.WithCancel(ctx)
+	defer stopWaiting()
+	defer time.AfterFunc(grantLag, func() {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		if n.writes.IsTruncating() {
+			stopWaiting()
+		}
+	}).Stop()
 	n.awaitEach(ctx, nil, n.pages.Conns(), func(ctx context.Context, p *connPages) error {
 		if later {
 			defer n.pages.FollowRemote()()

@@ -22,6 +22,7 @@ type File[T, O comparable] struct {
 	writers        []Writer[T]
 	taken, covered uint64 // counts writes; so many are committed when nothing is sealed any more
 	attempts       []*Attempt
+	truncating     bool
 
 	ino    file.Ino
 	image  bool // of a disk

@@ -63,6 +63,16 @@ func (f *File[T, O]) End(a *Attempt) {
 	f.attempts = slices.DeleteFunc(f.attempts, func(o *Attempt) bool { return o == a })
 }
 
+// Truncating brackets a truncation and the commit before it. Pages wait meanwhile, or they would bring back the bytes
+// that it cuts off.
+func (f *File[T, O]) Truncating(underWay bool) {
+	f.truncating = underWay
+	f.outdate(0, math.MaxInt64)
+}
+
+// IsTruncating tells whether one is under way.
+func (f *File[T, O]) IsTruncating() bool { return f.truncating }
+
 // outdate notes that reads of [from, to) show other bytes from now on.
 func (f *File[T, O]) outdate(from, to int64) {
 	for _, a := range f.attempts {
@@ -80,7 +90,7 @@ func (f *File[T, O]) judge(a *Attempt, w *Write[T, O], c Claim) Verdict {
 		return NotHolder
 	case f.counted > 0 && (f.counted+length > maxBytes || w.Fence != f.author.Fence || w.Apart), f.forfeit,
 		w.Append && (f.end() > 0 || len(f.tail) > 0 && len(f.tail)+len(w.Data) > maxTailBytes),
-		!w.Append && f.tailBytes() > 0:
+		!w.Append && f.tailBytes() > 0, a.Pages && f.truncating:
 		return PublishFirst
 	case w.Append || w.Off+length > max(f.latest.size, f.end()):
 		return Grown
