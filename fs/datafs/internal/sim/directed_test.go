@@ -88,6 +88,30 @@ func TestAnOlderWriteDoesNotOutliveATruncationToThePublishedSize(t *testing.T) {
 	})
 }
 
+func TestAnUnansweredCommitIsNoConflictWhenAnotherFollowsIt(t *testing.T) {
+	play(t, 1, func(s *scene) {
+		p := s.open(3, false)
+		p.do(at(pwrite, 0))
+		s.begin(3, dc.OpTimeout, lostReplies, cut)
+		p.do(&call{kind: fsync})
+		s.once(2, unix.O_WRONLY, at(pwrite, 1))
+	})
+}
+
+func TestAPageDoesNotUndoATruncationThatIsUnderWay(t *testing.T) {
+	for name, node := range map[string]dc.NodeID{"on its node": 3, "on another node": 2} {
+		t.Run(name, func(t *testing.T) {
+			play(t, 10, func(s *scene) {
+				mapper, other := s.open(3, false), s.open(node, node == 3)
+				mapper.do(&call{kind: read})
+				s.begin(3, time.Second/10, silence) // the truncation waits for its lease
+				s.soon(mapper, at(store, 0), &call{kind: fsync})
+				s.soon(other, &call{kind: truncate, size: 1})
+			})
+		})
+	}
+}
+
 func TestATruncationCutsThePagesAlsoIfTheFileHasGrownAgain(t *testing.T) {
 	play(t, 3, func(s *scene) {
 		other, mapper := s.open(2, false), s.open(3, false)
@@ -96,5 +120,45 @@ func TestATruncationCutsThePagesAlsoIfTheFileHasGrownAgain(t *testing.T) {
 		s.soon(mapper, &call{kind: truncate, size: 1})
 		time.Sleep(time.Second / 10)
 		s.soon(other, &call{kind: truncate, size: cellsPerPage})
+	})
+}
+
+func TestAFileThatIsOpenedAgainDuringARecallKeepsItsStores(t *testing.T) {
+	play(t, 1, func(s *scene) {
+		s.kernels["n3"].afterDrop = 200 * time.Millisecond
+		mapper := s.open(3, false)
+		mapper.do(&call{kind: read})
+		s.running.Go(func() { s.once(2, unix.O_WRONLY, at(pwrite, 1)) })
+		time.Sleep(50 * time.Millisecond)
+		mapper.do(&call{kind: closeFile})
+		time.Sleep(50 * time.Millisecond)
+		mapper.reopen(unix.O_RDWR)
+		mapper.do(at(store, 2))
+	})
+}
+
+func TestAConnectionsOwnWriteIsNoClashOfStores(t *testing.T) {
+	play(t, 1, func(s *scene) {
+		s.kernels["n3"].beforeDrop, s.kernels["n3t"].afterDrop = 150*time.Millisecond, 100*time.Millisecond
+		host, task := s.open(3, false), s.open(3, true)
+		host.do(at(store, 0))
+		task.do(at(store, 1))
+		s.running.Go(func() { host.do(at(pwrite, 2)) })
+		time.Sleep(50 * time.Millisecond)
+		task.do(at(store, cellsPerPage)) // so the write waits for a second drop, after it is buffered
+	})
+}
+
+// A kernel writes no page back during a truncation, and each of the two waits for the other's pages.
+func TestTruncationsOnTwoNodesLoseNoStores(t *testing.T) {
+	play(t, 10, func(s *scene) {
+		other, mapper := s.open(2, false), s.open(3, false)
+		other.do(at(store, 0))
+		mapper.do(at(pwrite, 1))
+		mapper.do(at(store, 2))
+		for _, p := range []*process{other, mapper} {
+			s.running.Go(func() { p.do(&call{kind: truncate, size: s.plan.cells + 1}) })
+		}
+		s.once(1, unix.O_WRONLY, at(pwrite, 3))
 	})
 }

@@ -65,6 +65,7 @@ type call struct {
 	value    value
 	size     int     // in cells, that it sets or sees
 	cells    []value // that it reads
+	toldSize int     // see descriptor
 
 	replaced    value // what a store has found in its page
 	writtenBack moment

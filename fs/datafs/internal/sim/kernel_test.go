@@ -35,6 +35,8 @@ type kernel struct {
 	node dc.NodeID
 	name string
 
+	beforeDrop, afterDrop time.Duration // for which the thread that drops pages gets no processor
+
 	mu      sync.Mutex // held by the caller of any method but notify and drop, and released while that waits
 	changed *sync.Cond
 
@@ -60,6 +62,7 @@ type descriptor struct {
 	fh           uint64
 	direct       bool
 	failuresSeen int
+	toldSize     int64 // by the check before its last read from the pages
 }
 
 func (k *kernel) await(done func() bool) {
@@ -148,11 +151,13 @@ func (k *kernel) open(pid, flags uint32) (*descriptor, fuse.Status) {
 	if out.OpenFlags&fuse.FOPEN_KEEP_CACHE == 0 {
 		k.invalidate(0, file.MaxFileBytes)
 	}
-	return &descriptor{k, pid, flags, out.Fh, out.OpenFlags&fuse.FOPEN_DIRECT_IO != 0, failures}, fuse.OK
+	return &descriptor{k, pid, flags, out.Fh, out.OpenFlags&fuse.FOPEN_DIRECT_IO != 0, failures, 0}, fuse.OK
 }
 
 // drop is the open by which the daemon has the pages dropped.
 func (k *kernel) drop(thread uint32, name string) (st fuse.Status) {
+	time.Sleep(k.beforeDrop)
+	defer time.Sleep(k.afterDrop)
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	began := time.Now()
@@ -202,14 +207,14 @@ func (d *descriptor) sendWrite(off int64, data []byte, flags uint32) fuse.Status
 }
 
 // read is fuse_file_read_iter, for the whole file.
-func (d *descriptor) read() (data []byte, _ fuse.Status) {
+func (d *descriptor) read() (data []byte, st fuse.Status) {
 	if d.direct {
 		if st := d.writeAndWait(0, file.MaxFileBytes); !st.Ok() {
 			return nil, st
 		}
 		return d.sendRead(0, d.plan.maxBytes(), fuse.READ_LOCKOWNER)
 	}
-	if _, st := d.stat(d.pid, d.fh); !st.Ok() {
+	if d.toldSize, st = d.stat(d.pid, d.fh); !st.Ok() {
 		return nil, st
 	}
 	for off := int64(0); off < d.size && off == int64(len(data)); off += pageBytes {

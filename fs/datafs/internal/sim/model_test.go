@@ -125,6 +125,13 @@ func onExistence(cell int, seen bool) effect {
 
 // checkView checks what a read or a stat has seen.
 func (m *model) checkView(c *call) error {
+	// Linux discards the size that it is told during a write or a truncation on the same connection, and the read may
+	// end early (docs/limits.md#what-the-kernel-forces). The daemon's answer is checked then.
+	if c.toldSize > c.size && slices.ContainsFunc(m.changes, func(o *call) bool {
+		return o.kernel == c.kernel && o.kind != store && o.began < c.ended && c.began < o.ended
+	}) {
+		c.size = c.toldSize
+	}
 	for cell := range m.plan.maxCells() {
 		if err := m.checkSource(c, onExistence(cell, cell < c.size)); err != nil {
 			return fmt.Errorf("a wrong size:\n%v\n%w", c, err)
@@ -185,7 +192,7 @@ func (m *model) checkAppends(c *call) error {
 		if most++; !m.mustSee(c, a) {
 			continue
 		}
-		if least++; c.kind == read && !slices.Contains(tail, a.value) {
+		if least++; len(c.cells) == c.size && !slices.Contains(tail, a.value) {
 			return fmt.Errorf("lacks\n%v", a)
 		}
 	}

@@ -46,6 +46,7 @@ type plan struct {
 	cells     int  // the first size of the file
 	appends   bool // behind those cells; otherwise the file may be truncated
 	lockFlags uint32
+	dropDelay time.Duration
 	pause     time.Duration // the longest between two calls of a process
 	steps     int           // of each process; all values must fit into a byte
 	outages   []outage
@@ -64,6 +65,7 @@ func newPlan(d *dice) plan {
 	p := plan{
 		disk: d.oneIn(12), cells: pick(d, 3, 4, 6, 11), appends: d.oneIn(4), lockFlags: pick[uint32](d, 0, fuse.LK_FLOCK),
 		pause: pick(d, time.Second, 4*time.Second, 8*time.Second), steps: pick(d, 8, 12, 24),
+		dropDelay: pick(d, 0, time.Millisecond, 10*time.Millisecond),
 	}
 	for range pick(d, 0, 1, 1, 2, 3) {
 		p.outages = append(p.outages, pick(d, outages...))

@@ -90,7 +90,7 @@ func (p *process) syscall(c *call) fuse.Status {
 	case read:
 		data, st := d.read()
 		c.cells = cellsOf(data)
-		c.size = len(c.cells)
+		c.size, c.toldSize = len(c.cells), int(d.toldSize/cellBytes)
 		return st
 	case stat:
 		size, st := d.stat(d.pid, 0)

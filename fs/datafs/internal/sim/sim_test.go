@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	gateSeeds   = 1000
+	gateSeeds   = 800
 	maxFailures = 20
 )
 

@@ -91,6 +91,7 @@ func kernelName(node dc.NodeID, task bool) string {
 func (w *world) attach(fs *datafs.FS, node dc.NodeID, task bool) {
 	k := &kernel{world: w, fs: fs, node: node, name: kernelName(node, task), pages: map[int64]*page{}}
 	k.changed, w.kernels[k.name] = sync.NewCond(&k.mu), k
+	k.beforeDrop, k.afterDrop = w.delays.upTo(1+w.plan.dropDelay), w.delays.upTo(1+w.plan.dropDelay)
 	linux66 := fuse.InitIn{Major: 7, Minor: 39, Flags: fuse.CAP_INIT_EXT, Flags2: fuse.CAP_DIRECT_IO_ALLOW_MMAP >> 32}
 	fs.Attach(&linux66, k.notify, false, false)
 }
