@@ -157,7 +157,7 @@ func (h *handle) write(ctx context.Context, in *fuse.WriteIn, data []byte) error
 		n.makeTwins(ctx, p, use.From, use.To)
 	}
 	if through {
-		p.Twins.Writing(use.From, use.To)
+		p.Twins.Writing(off, data)
 	}
 
 	n.collectStores(ctx, p)
@@ -167,6 +167,9 @@ func (h *handle) write(ctx context.Context, in *fuse.WriteIn, data []byte) error
 	raced = applied && p.EndWrite()
 	if raced {
 		n.recordPages()
+	}
+	if raced && !through && err == nil {
+		p.Twins.Writing(off, data)
 	}
 	switch {
 	case raced && through && use.MayHoldPage():

@@ -81,7 +81,8 @@ func (s *Service) Written(_ context.Context, q *dcpb.DataWrittenRequest) (*dcpb.
 	if err != nil {
 		return nil, err
 	}
-	ranges, known := s.writeLog(r.Group()).between(file.Ino(q.Ino), q.After, q.UpTo, q.ExceptCtimes[:min(len(q.ExceptCtimes), maxExceptCtimes)])
+	except := q.ExceptCtimes[:min(len(q.ExceptCtimes), maxExceptCtimes)]
+	ranges, known := s.writeLog(r.Group()).between(file.Ino(q.Ino), q.After, q.UpTo, except)
 	out := &dcpb.DataWrittenReply{Known: known}
 	for _, r := range ranges {
 		out.Ranges = append(out.Ranges, &dcpb.DataRange{From: r.From, To: r.To})

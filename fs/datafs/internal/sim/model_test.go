@@ -126,11 +126,11 @@ func onExistence(cell int, seen bool) effect {
 // checkView checks what a read or a stat has seen.
 func (m *model) checkView(c *call) error {
 	// Linux discards the size that it is told during a write or a truncation on the same connection, and the read may
-	// end early (docs/limits.md#what-the-kernel-forces). The daemon's answer is checked then.
-	if c.toldSize > c.size && slices.ContainsFunc(m.changes, func(o *call) bool {
+	// go by the old one (docs/limits.md#what-the-kernel-forces). The daemon's answer is checked then.
+	if c.kind == read && !c.descriptor.direct && slices.ContainsFunc(m.changes, func(o *call) bool {
 		return o.kernel == c.kernel && o.kind != store && o.began < c.ended && c.began < o.ended
 	}) {
-		c.size = c.toldSize
+		c.size, c.cells = c.toldSize, c.cells[:min(len(c.cells), c.toldSize)]
 	}
 	for cell := range m.plan.maxCells() {
 		if err := m.checkSource(c, onExistence(cell, cell < c.size)); err != nil {

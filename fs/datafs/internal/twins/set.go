@@ -25,10 +25,11 @@ type Set struct {
 	writes []write
 }
 
-// A write is bytes that write(2) has put into the pages, and that their twins lack.
+// A write is bytes of a write(2) by this connection that the twins lack. The pages may have them.
 type write struct {
-	file.Range
-	began Mark
+	part
+	began     Mark
+	forgotten []bool // for each byte
 }
 
 // A Mark is a moment in the life of a Set. It counts the pages that were read or written.
@@ -96,13 +97,13 @@ func (s *Set) Gave(off int64, p []byte, wanted bool) {
 	}
 }
 
-// Writing comes before the file takes a write that the kernel has put into its pages. Wrote or a drop must follow.
-func (s *Set) Writing(from, to int64) {
+// Writing notes a write(2) of this connection, which its pages may or may not have. Wrote or a drop must follow.
+func (s *Set) Writing(off int64, p []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.pages) > 0 {
 		s.fills++
-		s.writes = append(s.writes, write{file.Range{From: from, To: to}, s.fills})
+		s.writes = append(s.writes, write{part{off, slices.Clone(p)}, s.fills, make([]bool, len(p))})
 	}
 }
 
@@ -111,7 +112,7 @@ func (s *Set) Writing(from, to int64) {
 func (s *Set) Wrote(off int64, p []byte, mapped, wanted bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.writes = slices.DeleteFunc(s.writes, func(w write) bool { return off <= w.From && w.To <= off+int64(len(p)) })
+	s.forgetWritesLocked(off, p, mapped)
 	if !wanted && s.emptyLocked() {
 		return
 	}
@@ -123,6 +124,20 @@ func (s *Set) Wrote(off int64, p []byte, mapped, wanted bool) {
 		}
 		if tw != nil {
 			copy(tw.data[part.off-page:], part.data)
+		}
+	}
+}
+
+// forgetWritesLocked comes before the twins take p. A byte of a mapped page that equals its twin still lacks the write.
+func (s *Set) forgetWritesLocked(off int64, p []byte, mapped bool) {
+	if !mapped {
+		s.writes = slices.DeleteFunc(s.writes, func(w write) bool { return w.off == off && len(w.data) == len(p) })
+	}
+	for _, w := range s.writes {
+		for at := max(off, w.off); at < min(off+int64(len(p)), w.off+int64(len(w.data))); at++ {
+			if tw := s.pages[at-at%pageBytes]; !mapped || tw == nil || tw.data[at%pageBytes] != p[at-off] {
+				w.forgotten[at-w.off] = true
+			}
 		}
 	}
 }
@@ -236,7 +251,8 @@ func (s *Set) Clash(present []byte, off int64, p []byte) bool {
 		if tw := s.pages[page]; tw != nil {
 			was, is := tw.data[part.off-page:], present[part.off-off:]
 			for i, stored := range part.data {
-				if stored != was[i] && is[i] != was[i] && !s.writtenLocked(part.off+int64(i)) {
+				at := part.off + int64(i)
+				if stored != was[i] && is[i] != was[i] && !s.writtenLocked(at, stored) && !s.writtenLocked(at, is[i]) {
 					return true
 				}
 			}
@@ -245,8 +261,14 @@ func (s *Set) Clash(present []byte, off int64, p []byte) bool {
 	return false
 }
 
-func (s *Set) writtenLocked(off int64) bool {
-	return slices.ContainsFunc(s.writes, func(w write) bool { return w.From <= off && off < w.To })
+// writtenLocked tells whether the last of those writes to a byte has given it a value.
+func (s *Set) writtenLocked(off int64, value byte) bool {
+	for _, w := range slices.Backward(s.writes) {
+		if i := off - w.off; 0 <= i && i < int64(len(w.data)) {
+			return w.data[i] == value && !w.forgotten[i]
+		}
+	}
+	return false
 }
 
 // Merge lays the bytes that were stored to the pages p over present, which is the file's bytes in the same place, at
@@ -268,7 +290,12 @@ func (s *Set) Merge(present []byte, off int64, p []byte, doubt *Doubt, older boo
 			continue
 		}
 		for i, stored := range part.data {
-			if was := tw.data[part.off-page+int64(i)]; stored != was && (!older || to[i] == was) {
+			at := part.off + int64(i)
+			was := tw.data[at-page]
+			if stored == was || s.writtenLocked(at, stored) {
+				continue
+			}
+			if !older || to[i] == was || s.writtenLocked(at, to[i]) {
 				to[i] = stored
 			}
 		}

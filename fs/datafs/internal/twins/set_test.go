@@ -49,3 +49,23 @@ func TestADropKeepsTheTwinsOfLaterPages(t *testing.T) {
 		t.Errorf("the twins are %v, in %d bytes; want only that of the second page", s.pages, s.store.heap)
 	}
 }
+
+func TestAWriteThatTheTwinLacksIsNoStore(t *testing.T) {
+	for _, c := range []struct {
+		name, page, file, want string
+		older                  bool
+	}{
+		{"it does not undo a later write", "wS", "B.", "BS", false},
+		{"a store replaces it", "S.", "wB", "SB", true},
+	} {
+		s := NewSet(new(Store))
+		s.Gave(0, []byte(".."), true)
+		s.Writing(0, []byte("w"))
+		s.Wrote(0, []byte(".."), true, true) // a page that lacks the write
+		got := []byte(c.file)
+		clash := s.Clash(got, 0, []byte(c.page))
+		if s.Merge(got, 0, []byte(c.page), nil, c.older); clash || string(got) != c.want {
+			t.Errorf("%s: got %q, want %q; clash: %v", c.name, got, c.want, clash)
+		}
+	}
+}
