@@ -25,13 +25,15 @@ type Stream struct {
 	// Kicked, if set, sends what else the connection has to tell, before its revocations.
 	Kicked func() error
 
-	sending sync.Mutex
+	first   sync.Once
+	sending chan struct{} // holds a token during a send, which can block; a mutex would stop virtual time
 }
 
 // Send sends one message. It is safe for concurrent use.
 func (v *Stream) Send(m *dcpb.DataLeasesReply) error {
-	v.sending.Lock()
-	defer v.sending.Unlock()
+	v.first.Do(func() { v.sending = make(chan struct{}, 1) })
+	v.sending <- struct{}{}
+	defer func() { <-v.sending }()
 	return v.RPC.Send(m)
 }
 
