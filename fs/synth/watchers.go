@@ -19,10 +19,14 @@ type watchers struct {
 	mu    sync.Mutex
 	inos  map[uint64]bool // some are of other file systems
 	until time.Time
+	cut   bool // the search has not finished, so any file may be watched
 }
 
-// The result of a search is used for a second, or for so many times as long as the search took.
-const watchersReuse = 20
+const (
+	searchWithin = 3 * time.Second
+	// The result of a search is used for a second, or for so many times as long as the search took.
+	watchersReuse = 20
+)
 
 // watch tells whether the file with an inode number may be watched.
 func (w *watchers) watch(ino uint64) bool {
@@ -33,14 +37,15 @@ func (w *watchers) watch(ino uint64) bool {
 	if began := time.Now(); began.After(w.until) {
 		w.inos, w.until = map[uint64]bool{}, began.Add(time.Hour)
 		w.mu.Unlock()
-		found := watchedInodes()
+		found, cut := watchedInodes(began.Add(searchWithin))
 		w.mu.Lock()
+		w.cut = cut
 		for _, watched := range found {
 			w.inos[watched] = true
 		}
 		w.until = time.Now().Add(max(time.Second, watchersReuse*time.Since(began)))
 	}
-	return w.inos[ino]
+	return w.cut || w.inos[ino]
 }
 
 // noteLookup comes before a thread's lookup of a file is answered.
@@ -56,11 +61,14 @@ func (w *watchers) noteLookup(thread uint32, ino uint64) {
 }
 
 // watchedInodes passes over processes that end meanwhile, or that the daemon may not inspect.
-func watchedInodes() (inos []uint64) {
+func watchedInodes(deadline time.Time) (inos []uint64, cut bool) {
 	processes, _ := procfs.AllProcs()
 	for _, process := range processes {
 		descriptors, _ := process.FileDescriptors()
 		for _, number := range descriptors {
+			if time.Now().After(deadline) {
+				return nil, true
+			}
 			fd := strconv.Itoa(int(number))
 			if target, _ := os.Readlink(procPath(uint32(process.PID), "fd/"+fd)); target != "anon_inode:inotify" {
 				continue
@@ -76,5 +84,5 @@ func watchedInodes() (inos []uint64) {
 			}
 		}
 	}
-	return inos
+	return inos, false
 }
