@@ -160,6 +160,7 @@ func (f *FS) setAttr(ctx context.Context, in *fuse.SetAttrIn, set file.SetAttr, 
 	} else {
 		a, err = f.cfg.Service.SetAttr(ctx, ino, set)
 	}
+	made := a
 	if err == nil && set.Size != nil && mayBePrivileged(a) {
 		if err = f.dropPrivileges(ctx, a, in.Valid&fuse.FATTR_KILL_SUIDGID == 0); err == nil {
 			a, err = f.cfg.Service.Stat(ctx, ino, 0)
@@ -172,7 +173,7 @@ func (f *FS) setAttr(ctx context.Context, in *fuse.SetAttrIn, set file.SetAttr, 
 		f.losses.forget(ino)
 	}
 	if n != nil && set.Size != nil {
-		a = n.truncated(ctx, f, a)
+		a = n.truncated(ctx, f, made, a)
 	} else {
 		a = f.changed(ctx, a)
 	}

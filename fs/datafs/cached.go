@@ -2,6 +2,7 @@ package datafs
 
 import (
 	"context"
+	"errors"
 	"os"
 	"time"
 
@@ -99,7 +100,11 @@ func (h *handle) beforeRead(ctx context.Context, thread uint32) error {
 		return err
 	}
 	if n.fs.skipsFlush.Load() {
-		return n.catchUp(ctx, p)
+		err := n.catchUp(ctx, p)
+		if errors.Is(err, unix.ENOENT) { // the mount was moved or covered, so the kernel's check of mtime has to do
+			return nil
+		}
+		return err
 	}
 	// This cannot wait long: lseek(2) holds the inode's lock during the check, and before Linux 5.16 the drop can need
 	// that lock. Then the kernel's check of mtime has to do.

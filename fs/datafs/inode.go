@@ -153,10 +153,21 @@ func (n *inode) settled(ctx context.Context, a file.Attr) (file.Attr, error) {
 		if n.mu.Unlock(); obstacle == writes.None {
 			return shown, nil
 		}
-		if err := n.removeObstacle(ctx); err != nil {
+		err := n.removeObstacle(ctx)
+		if err == nil { // write-back may have lost that version meanwhile
+			a, err = n.fs.cfg.Service.Stat(ctx, n.ino, 0)
+		}
+		if err != nil {
 			return a, err
 		}
 	}
+}
+
+// shownSize is the size with the unpublished writes, as far as it is known.
+func (n *inode) shownSize() int64 {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.writes.Attr(n.last).Size
 }
 
 // begin takes the turn to publish; end gives it back.

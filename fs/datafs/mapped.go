@@ -47,7 +47,7 @@ func (h *handle) mergePages(ctx context.Context, off int64, data []byte) (_ []by
 	}
 	task := p.Key.task.Load()
 	paged, doubted := task.inheritedVersion(n.ino)
-	if p.Twins.Empty() && !doubted {
+	if p.Twins.Empty() && !doubted && off+int64(len(data)) <= n.shownSize() { // a truncation may have come first
 		return data, nil, nil
 	}
 	if err := n.refresh(ctx); err != nil {

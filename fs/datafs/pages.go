@@ -165,11 +165,12 @@ func (h *handle) write(ctx context.Context, in *fuse.WriteIn, data []byte) error
 	n.updateOthers(ctx, p)
 
 	raced = applied && p.EndWrite()
-	if raced {
-		n.recordPages()
-	}
 	if raced && !through && err == nil {
 		p.Twins.Writing(off, data)
+		p.Refused() // a drop that has begun already would leave that note
+	}
+	if raced {
+		n.recordPages()
 	}
 	switch {
 	case raced && through && use.MayHoldPage():
@@ -205,10 +206,10 @@ func (n *inode) beforeTruncate(ctx context.Context, view *FS) {
 	}
 }
 
-// truncated follows that change, which made a, and gives the attributes for its answer.
-func (n *inode) truncated(ctx context.Context, view *FS, a file.Attr) file.Attr {
+// truncated follows that change, which made a, and gives the attributes for its answer from the latest ones.
+func (n *inode) truncated(ctx context.Context, view *FS, a, latest file.Attr) file.Attr {
 	view.task.Load().madeVersion(n.ino, a.Version)
-	p, now := n.pages.Conn(view), view.saw(a)
+	p, now := n.pages.Conn(view), view.saw(latest)
 	if p != nil {
 		p.Twins.Zeroed(a.Size, file.MaxFileBytes)
 		p.Truncated(a.Version, a.Size)

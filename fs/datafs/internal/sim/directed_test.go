@@ -162,3 +162,12 @@ func TestTruncationsOnTwoNodesLoseNoStores(t *testing.T) {
 		s.once(1, unix.O_WRONLY, at(pwrite, 3))
 	})
 }
+
+func TestAPageThatIsWrittenBackLateDoesNotUndoATruncation(t *testing.T) {
+	play(t, 1, func(s *scene) {
+		mapper := s.open(3, false)
+		mapper.do(at(store, cellsPerPage))
+		s.kernels["n3"].beforeDrop = 5 * time.Second
+		s.once(2, unix.O_WRONLY, &call{kind: truncate, size: 1})
+	})
+}

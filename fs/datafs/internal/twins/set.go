@@ -188,6 +188,11 @@ func (s *Set) Zeroed(from, to int64) {
 			clear(tw.data[start:end])
 		}
 	}
+	for _, w := range s.writes {
+		for at := max(from, w.off); at < min(to, w.off+int64(len(w.data))); at++ {
+			w.forgotten[at-w.off] = true
+		}
+	}
 	s.sums.forgetRange(from, to)
 }
 
