@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -123,7 +122,11 @@ func (h *handle) candidate(ctx context.Context, l file.Lock) (*member, error) {
 		return nil, err
 	}
 	m := h.newMember(savedMember{Engine: uint64(engineOf(l)), Owner: rand.Uint64(), Name: []byte(name)})
-	m.alone = !header.Movable() || !h.view.reachesPages()
+	elsewhere, err := m.dataIsElsewhere(ctx)
+	if err != nil {
+		return nil, err
+	}
+	m.alone = elsewhere || !header.Movable() || !h.view.reachesPages()
 	return m, nil
 }
 
@@ -199,7 +202,8 @@ func (m *member) register(ctx context.Context, from dbindex.Tag) (err error) {
 }
 
 func (h *handle) refuseDatabase(m *member) error {
-	why := "this build of LMDB, or a daemon that is not root, cannot share it; run its users in one task"
+	why := fmt.Sprintf("sharing it needs a daemon that is root, a data file that is no link, and for LMDB a build "+
+		"with 64 bits and glibc, in at most %d tasks; run its users in one task", dbindex.Tags)
 	if h.view.cfg.Formats.Check(dc.Format015) != nil {
 		why = "sharing it needs release 0.15 on all nodes; finish the upgrade"
 	}
@@ -291,11 +295,7 @@ func (n *inode) readHeader(ctx context.Context, off int64) (header dbindex.Heade
 // lastCommit reads the number of LMDB's last commit from its data file.
 func (m *member) lastCommit(ctx context.Context) (last uint64, _ error) {
 	f := m.view
-	name, found := strings.CutSuffix(path.Base(m.name), "-lock")
-	if !found {
-		name = "data.mdb"
-	}
-	a, err := f.cfg.Service.Lookup(ctx, m.index.attr().Parent, name)
+	a, err := f.cfg.Service.Lookup(ctx, m.index.attr().Parent, m.dataNames()[0])
 	if err != nil {
 		return 0, err
 	}

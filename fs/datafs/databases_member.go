@@ -2,12 +2,16 @@ package datafs
 
 import (
 	"context"
+	"errors"
+	"path"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"missingos/fs/datafs/internal/dbindex"
+	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
@@ -108,7 +112,8 @@ func (m *member) user() (user *handle) {
 	m.index.mu.Lock()
 	defer m.index.mu.Unlock()
 	for all, h := range m.index.owners {
-		if h.view == m.view && (user == nil || h.writable) && m.view.cfg.Service.Holds(all) {
+		better := user == nil || h.writable && (!user.writable || user.task.ended())
+		if h.view == m.view && better && m.view.cfg.Service.Holds(all) {
 			user = h
 		}
 	}
@@ -132,8 +137,36 @@ func (h *handle) asOpener(do func(context.Context) error) error {
 // storesTo tells whether a user of the database maps another file for writing, as LMDB does with MDB_WRITEMAP.
 func (m *member) storesTo(ctx context.Context, n *inode, p *connPages) bool {
 	return p.MayHaveStores() && slices.ContainsFunc(m.view.heldLocks(m.index.ino), func(l file.Lock) bool {
-		return l.Start == uint64(m.engine) && mayMapForWriting(ctx, l.PID, n.ino)
+		return l.Start == uint64(m.engine) && mayMap(ctx, l.PID, n.ino, true)
 	})
+}
+
+// dataNames gives the names of the database's files beside the index, the main one first.
+func (m *member) dataNames() []string {
+	if name, is := strings.CutSuffix(path.Base(m.name), "-shm"); is {
+		return []string{name, name + "-wal"}
+	} else if name, is := strings.CutSuffix(name, "-lock"); is {
+		return []string{name}
+	}
+	return []string{"data.mdb"}
+}
+
+// mayOwn is false for a file that is known not to belong to the database.
+func (m *member) mayOwn(ctx context.Context, n *inode) bool {
+	return slices.ContainsFunc(m.dataNames(), func(name string) bool {
+		a, err := m.view.cfg.Service.Lookup(ctx, m.index.attr().Parent, name)
+		return err != nil || a.Ino == n.ino
+	})
+}
+
+// dataIsElsewhere tells that the main file is a link into another directory, where otherFiles would miss it.
+func (m *member) dataIsElsewhere(ctx context.Context) (bool, error) {
+	dir := m.index.attr().Parent
+	a, err := m.view.cfg.Service.Lookup(ctx, dir, m.dataNames()[0])
+	if errors.Is(err, dc.Unavailable) {
+		return false, err
+	}
+	return err == nil && (!a.IsRegular() || a.Nlink > 1 && a.Parent != dir), nil
 }
 
 // otherFiles gives what the connection has open in the index's directory, which includes the database and its log.

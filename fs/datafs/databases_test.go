@@ -121,3 +121,25 @@ func TestTurnsAtADatabaseOutliveARestart(t *testing.T) {
 		}
 	})
 }
+
+func TestStoresReachTheNextHolderAlsoFromAMappingThatIsProtectedAgain(t *testing.T) {
+	need.Program(t, "python3")
+	const increment = `
+import ctypes, fcntl, mmap, os, sys
+fd = os.open(sys.argv[1], os.O_RDWR); counter = ctypes.c_char.from_buffer(mmap.mmap(fd, 1))
+def protect(how): assert ctypes.CDLL(None).mprotect(ctypes.byref(counter), 1, how) == 0
+for _ in sys.stdin:
+    fcntl.flock(fd, fcntl.LOCK_EX); protect(mmap.PROT_READ | mmap.PROT_WRITE)
+    counter.value = value = counter.value[0] + 1
+    protect(mmap.PROT_READ); fcntl.flock(fd, fcntl.LOCK_UN); print(value, flush=True)
+`
+	a, b := twoMounts(t)
+	check(t, os.WriteFile(a+"/f", []byte{0}, 0o644))
+	users := []func(string) string{
+		converse(t, exec.Command("python3", "-c", increment, a+"/f")),
+		converse(t, exec.Command("python3", "-c", increment, b+"/f")),
+	}
+	for i := range 6 {
+		wantAnswer(t, users[i%2](""), fmt.Sprint(i+1))
+	}
+}

@@ -11,6 +11,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"missingos/fs/datafs/internal/dbindex"
+	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
@@ -49,6 +50,10 @@ func (h *handle) awaitTurn(cancel <-chan struct{}, in *fuse.ReadIn) fuse.Status 
 		}
 		st := fuse.OK
 		if kind := dc.KindOf(err); kind == dc.Unavailable || kind == dc.NoSpace || m.life.Err() != nil {
+			if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+				synth.Report(ctx, dc.Errorf(dc.Busy, "mmap", m.name,
+					"still waiting for a user of the database in another task or on another node: %v", err))
+			}
 			retry.Sleep(ctx, leastTurn)
 		} else if !f.restarting.Load() {
 			st = f.status(ctx, err)
@@ -122,7 +127,7 @@ func (m *member) beginTurn(ctx context.Context) error {
 			}
 		}
 	}
-	return m.takeIndex(ctx, h, false)
+	return h.asOpener(func(ctx context.Context) error { return m.takeIndex(ctx, h, false) }) // the caller may only read
 }
 
 // lockTurn waits in the lock's queue. The holder hears nothing of waiters, only of questions.
@@ -288,15 +293,19 @@ func (m *member) afterDrop(succeeded bool) {
 // publish makes all that the member has written visible, the index last. had says that a turn ends.
 func (m *member) publish(ctx context.Context, h *handle, had bool) error {
 	files := m.otherFiles()
+	var failure error
 	for _, n := range files {
+		var err error
 		if p := n.pages.Conn(m.view); p != nil && m.engine == dbindex.LMDB && m.storesTo(ctx, n, p) {
-			if err := n.dropPages(ctx, p); err != nil {
-				return err
-			}
+			err = n.dropPages(ctx, p)
 		}
-		if err := n.handOver(ctx); err != nil {
-			return err
+		err = cmp.Or(err, n.handOver(ctx))
+		if err != nil && m.mayOwn(ctx, n) && !(errors.Is(err, dc.NoSpace) && n.dropRefused(ctx, err)) {
+			failure = cmp.Or(failure, err)
 		}
+	}
+	if failure != nil {
+		return failure
 	}
 	header, err := m.index.readHeader(ctx, 0)
 	complete := had && !header.Locked() && !m.lostWrites(append(files, m.index))

@@ -31,7 +31,7 @@ const mapsKept = 100 * time.Millisecond
 // sharedMemory matches the paths of mappings that are on no FUSE mount, although their major number is 0 too.
 var sharedMemory = regexp.MustCompile(`^(/dev/|/SYSV|/memfd:|[^/])`)
 
-// An addressSpace is a process that was found without a writable mapping of a file.
+// An addressSpace is a process that was found without a shared mapping of a file.
 type addressSpace struct {
 	thread uint32
 	size   string
@@ -47,6 +47,9 @@ func (h *handle) releaseStores(ctx context.Context, thread uint32, l file.Lock) 
 		!slices.ContainsFunc(f.heldLocks(n.ino), exclusive) {
 		return nil
 	}
+	if f.guest && !h.pages.HasCached() { // its reads and writes leave no pages, so some process of it maps the file
+		return n.dropPages(ctx, h.pages)
+	}
 	// Most programs that lock a file never map it. Their mappings are read again only when their total size changes.
 	sizes, _ := os.ReadFile(fmt.Sprintf("/proc/%d/statm", thread))
 	size, _, _ := strings.Cut(string(sizes), " ")
@@ -54,7 +57,7 @@ func (h *handle) releaseStores(ctx context.Context, thread uint32, l file.Lock) 
 		time.Since(was.at) < mapsKept {
 		return nil
 	}
-	if !mayMapForWriting(ctx, thread, n.ino) {
+	if !mayMap(ctx, thread, n.ino, false) { // mprotect(2) may have followed the stores
 		h.notMapping.Store(&addressSpace{thread, size, time.Now()})
 		return nil
 	}
@@ -90,15 +93,15 @@ func (h *handle) refuseSharing(err error) error {
 	return err
 }
 
-// mayMapForWriting tells whether a thread has a shared writable mapping of a file, or cannot be inspected soon.
-func mayMapForWriting(ctx context.Context, thread uint32, ino file.Ino) bool {
+// mayMap tells whether a thread has a shared mapping of a file, or cannot be inspected soon.
+func mayMap(ctx context.Context, thread uint32, ino file.Ino, onlyWritable bool) bool {
 	process, err := procfs.NewProc(int(thread))
 	if err != nil {
 		return true
 	}
 	inspected, found := false, false
 	err = eachMapping(ctx, dropWithin, procfs.Procs{process}, func(m *procfs.ProcMap) {
-		inspected, found = true, found || m.Inode == uint64(ino) && m.Perms.Shared && m.Perms.Write
+		inspected, found = true, found || m.Inode == uint64(ino) && m.Perms.Shared && (m.Perms.Write || !onlyWritable)
 	})
 	return err != nil || !inspected || found
 }
