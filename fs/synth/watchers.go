@@ -2,11 +2,12 @@ package synth
 
 import (
 	"os"
+	"path/filepath"
+	"regexp"
 	"strconv"
 	"sync"
 	"time"
 
-	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 )
 
@@ -60,25 +61,23 @@ func (w *watchers) noteLookup(thread uint32, ino uint64) {
 	}
 }
 
+var watchLine = regexp.MustCompile(`(?m)^inotify wd:\w+ ino:(\w+)`)
+
 // watchedInodes passes over processes that end meanwhile, or that the daemon may not inspect.
 func watchedInodes(deadline time.Time) (inos []uint64, cut bool) {
-	processes, _ := procfs.AllProcs()
+	processes, _ := filepath.Glob("/proc/[0-9]*")
 	for _, process := range processes {
-		descriptors, _ := process.FileDescriptors()
-		for _, number := range descriptors {
+		descriptors, _ := os.ReadDir(process + "/fd")
+		for _, fd := range descriptors {
 			if time.Now().After(deadline) {
 				return nil, true
 			}
-			fd := strconv.Itoa(int(number))
-			if target, _ := os.Readlink(procPath(uint32(process.PID), "fd/"+fd)); target != "anon_inode:inotify" {
+			if target, _ := os.Readlink(process + "/fd/" + fd.Name()); target != "anon_inode:inotify" {
 				continue
 			}
-			info, err := process.FDInfo(fd)
-			if err != nil {
-				continue
-			}
-			for _, watch := range info.InotifyInfos {
-				if ino, err := strconv.ParseUint(watch.Ino, 16, 64); err == nil {
+			info, _ := os.ReadFile(process + "/fdinfo/" + fd.Name())
+			for _, watch := range watchLine.FindAllSubmatch(info, -1) {
+				if ino, err := strconv.ParseUint(string(watch[1]), 16, 64); err == nil {
 					inos = append(inos, ino)
 				}
 			}
