@@ -157,7 +157,8 @@ func (n *inode) beforeCommit(ctx context.Context) error {
 	n.claiming.Add(1)
 	defer n.claiming.Add(-1)
 	if n.bufferClaim().Grant == 0 {
-		if err := n.fs.claims.Claim(ctx, n.ino, file.ClaimBuffer, true); err != nil && dc.KindOf(err) != dc.Unsupported {
+		err := n.fs.claims.Claim(ctx, n.ino, file.ClaimBuffer, true)
+		if err != nil && dc.KindOf(err) != dc.Unsupported {
 			return err
 		}
 	}

@@ -56,7 +56,9 @@ func (h holder) run(ctx context.Context, d *dice) (err error) {
 			off, what := int64(c.from)*cellBytes, fmt.Sprintf("write #%d at %d-%d", c.value, c.from, c.to-1)
 			copy(h.want[off:], c.bytes())
 			for done := false; !done && err == nil; {
-				done, err = h.try(ctx, what, func(ctx context.Context) error { return h.image.WriteAt(ctx, c.bytes(), off) })
+				done, err = h.try(ctx, what, func(ctx context.Context) error {
+					return h.image.WriteAt(ctx, c.bytes(), off)
+				})
 			}
 		case fsync:
 			_, err = h.try(ctx, "flush", h.image.Flush)

@@ -149,7 +149,8 @@ func (h *history) fault(length time.Duration) {
 func (h *history) note(who, format string, args ...any) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.lines = append(h.lines, fmt.Sprintf("%10.6f %-6s    %s", h.nowLocked().Seconds(), who, fmt.Sprintf(format, args...)))
+	h.lines = append(h.lines,
+		fmt.Sprintf("%10.6f %-6s    %s", h.nowLocked().Seconds(), who, fmt.Sprintf(format, args...)))
 }
 
 func (h *history) String() string {

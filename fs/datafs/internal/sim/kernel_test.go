@@ -259,7 +259,8 @@ func (d *descriptor) truncate(size int64) fuse.Status {
 	d.resizing = true
 	defer func() { d.resizing = false }()
 	in, out := fuse.SetAttrIn{}, fuse.AttrOut{}
-	in.InHeader, in.Valid, in.Fh, in.Size = d.header(opSetAttr, d.pid), fuse.FATTR_SIZE|fuse.FATTR_FH, d.fh, uint64(size)
+	in.InHeader = d.header(opSetAttr, d.pid)
+	in.Valid, in.Fh, in.Size = fuse.FATTR_SIZE|fuse.FATTR_FH, d.fh, uint64(size)
 	st := d.request(func() fuse.Status { return d.fs.SetAttr(nil, &in, &out) })
 	d.release(&d.truncating)
 	if !st.Ok() {

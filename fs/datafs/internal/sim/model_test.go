@@ -20,7 +20,8 @@ type model struct {
 
 func check(h *history, p plan) error {
 	m := &model{
-		history: h, plan: p, byValue: map[value]*call{}, opened: map[*descriptor]moment{}, published: map[*call]moment{},
+		history: h, plan: p, byValue: map[value]*call{}, opened: map[*descriptor]moment{},
+		published: map[*call]moment{},
 	}
 	for _, c := range h.calls {
 		if c.kind == open {
@@ -179,7 +180,8 @@ func (m *model) checkAppends(c *call) error {
 			return fmt.Errorf("has #%d once more than it was appended", v)
 		}
 		for _, before := range tail[:i] {
-			if b := m.byValue[before]; b != nil && m.published[a] != never && m.published[b] < c.began && m.mustSee(b, a) {
+			b := m.byValue[before]
+			if b != nil && m.published[a] != never && m.published[b] < c.began && m.mustSee(b, a) {
 				return fmt.Errorf("has #%d before #%d", before, v)
 			}
 		}

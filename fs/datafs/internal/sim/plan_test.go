@@ -63,8 +63,9 @@ type role struct {
 
 func newPlan(d *dice) plan {
 	p := plan{
-		disk: d.oneIn(12), cells: pick(d, 3, 4, 6, 11), appends: d.oneIn(4), lockFlags: pick[uint32](d, 0, fuse.LK_FLOCK),
-		pause: pick(d, time.Second, 4*time.Second, 8*time.Second), steps: pick(d, 8, 12, 24),
+		disk: d.oneIn(12), cells: pick(d, 3, 4, 6, 11), appends: d.oneIn(4),
+		lockFlags: pick[uint32](d, 0, fuse.LK_FLOCK),
+		pause:     pick(d, time.Second, 4*time.Second, 8*time.Second), steps: pick(d, 8, 12, 24),
 		dropDelay: pick(d, 0, time.Millisecond, 10*time.Millisecond),
 	}
 	for range pick(d, 0, 1, 1, 2, 3) {
