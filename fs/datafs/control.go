@@ -202,6 +202,9 @@ func (f *FS) listLocks(ctx context.Context) ([]byte, error) {
 	}
 	var b bytes.Buffer
 	for _, l := range all {
+		if l.Start >= turnByte { // the daemon's own
+			continue
+		}
 		state, mode, call, end := "held", "shared", "fcntl", ""
 		if l.Waiting {
 			state = "waiting"

@@ -25,8 +25,9 @@ import (
 // shares the lock. A connection is a member of the database while one of its processes has the shared lock. This file
 // begins and ends that, and databases_turns.go has the members take turns (docs/design/mount.md#databases).
 const (
-	// The daemon's own locks on an index. A member holds the byte of its tag, or all of them if it cannot take turns.
-	turnByte        = 1 << 62
+	// The daemon's own locks on an index, beyond those that a program can take. A member holds the byte of its tag, or
+	// all of them if it cannot take turns.
+	turnByte        = file.LockEnd + 1
 	firstMemberByte = turnByte + 2 // not next to turnByte, or the two locks would be joined
 	lastMemberByte  = firstMemberByte + dbindex.Tags - 1
 
@@ -156,7 +157,7 @@ func (h *handle) join(ctx context.Context, l file.Lock, first bool) error {
 		f.members.Store(n.ino, m)
 		return nil
 	}
-	_ = f.cfg.Service.Unlock(ctx, n.allOf(m.owner, false)) // it fails only for a part of a range
+	_ = f.cfg.Service.Unlock(ctx, m.lock(turnByte, lastMemberByte)) // it fails only for a part of a range
 	if errors.Is(err, dc.Again) {
 		return h.refuseDatabase(m)
 	}
@@ -248,7 +249,7 @@ func (h *handle) leaveDatabase(ctx context.Context, l file.Lock) (err error) {
 		err = m.publish(ctx, h, had) // the kernel has written the pages back for the close
 	}
 	f.members.Delete(n.ino)
-	_ = f.cfg.Service.Unlock(ctx, n.allOf(m.owner, false)) // it fails only for a part of a range
+	_ = f.cfg.Service.Unlock(ctx, m.lock(turnByte, lastMemberByte)) // it fails only for a part of a range
 	return err
 }
 

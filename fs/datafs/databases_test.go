@@ -6,6 +6,8 @@ import (
 	"os/exec"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"missingos/srv/data/datatest"
 	"missingos/tests/need"
 )
@@ -142,4 +144,15 @@ for _ in sys.stdin:
 	for i := range 6 {
 		wantAnswer(t, users[i%2](""), fmt.Sprint(i+1))
 	}
+}
+
+func TestALockOnTheWholeIndexKeepsNoReaderWaiting(t *testing.T) {
+	a, b := twoMounts(t)
+	here, there := useDatabase(t, "sqlite", a+"/db", "off"), useDatabase(t, "sqlite", b+"/db", "off")
+	here("add()", 1)
+	there("count()", 1)
+	index := open(t, a+"/db-shm", unix.O_RDONLY, 0)
+	check(t, unix.FcntlFlock(uintptr(index), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_RDLCK}))
+	here("count()", 1)
+	there("count()", 1)
 }

@@ -117,7 +117,7 @@ func (m *member) beginTurn(ctx context.Context) error {
 	m.onlyReads.Store(true) // first, so that a writer who joins now is either found or ends this turn
 	h := m.user()
 	if h == nil || m.view.member(m.index.ino) != m { // the node has lost its locks meanwhile
-		return m.view.cfg.Service.Unlock(ctx, m.index.allOf(m.owner, false))
+		return m.view.cfg.Service.Unlock(ctx, m.lock(turnByte, lastMemberByte))
 	}
 	m.onlyReads.Store(!h.writable)
 	for _, n := range m.otherFiles() { // a change waits only so long for their pages to go

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -190,9 +191,9 @@ func (k *fileLocks) resume(saved *savedFileLocks, settled <-chan struct{}) {
 	})
 }
 
-// allOf stands for all that the owner of l may hold of its file.
+// allOf stands for all that the owner of l may hold of its file. A mount has locks of its own beyond file.LockEnd.
 func allOf(l file.Lock) file.Lock {
-	return file.Lock{Ino: l.Ino, Owner: l.Owner, Flock: l.Flock, End: file.LockEnd}
+	return file.Lock{Ino: l.Ino, Owner: l.Owner, Flock: l.Flock, End: math.MaxUint64 - 1}
 }
 
 // ResumeLocks keeps the locks that l's owner had of its file under the previous daemon. It returns false if they are
