@@ -26,9 +26,12 @@ import (
 // begins and ends that, and databases_turns.go has the members take turns (docs/design/mount.md#databases).
 const (
 	// The daemon's own locks on an index, beyond those that a program can take. A member holds the byte of its tag, or
-	// all of them if it cannot take turns.
+	// all of them if it cannot take turns. They are not next to each other, or they would be joined.
 	turnByte        = file.LockEnd + 1
-	firstMemberByte = turnByte + 2 // not next to turnByte, or the two locks would be joined
+	fullByte        = turnByte + 2 // the turn cannot end for lack of space
+	readersByte     = turnByte + 4 // see keepMutexes
+	writerByte      = turnByte + 6
+	firstMemberByte = turnByte + 8
 	lastMemberByte  = firstMemberByte + dbindex.Tags - 1
 
 	// databaseWait is how long a process waits for users that cannot take turns to close the database.

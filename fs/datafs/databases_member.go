@@ -30,6 +30,7 @@ type member struct {
 	end  context.CancelFunc
 
 	recalled  atomic.Bool
+	tended    atomic.Bool // see tendWaiters
 	onlyReads atomic.Bool // this turn began without a handle that can write
 	damaged   atomic.Bool // and so the index could not be repaired
 
@@ -39,6 +40,7 @@ type member struct {
 
 	mu       sync.Mutex
 	hasTurn  bool
+	mutexes  mutexState
 	filled   bool          // the kernel has got pages since the last drop began
 	delay    time.Duration // for faults during that drop; 0 unless the turn is to end
 	dropping chan struct{} // closed when its outcome is known; nil outside drops
@@ -48,14 +50,16 @@ type member struct {
 type savedMember struct {
 	Engine, Owner               uint64
 	Name                        []byte
-	Tag                         uint32 `json:",omitempty"`
-	HasTurn, OnlyReads, Damaged bool   `json:",omitempty"`
+	Tag                         uint32     `json:",omitempty"`
+	HasTurn, OnlyReads, Damaged bool       `json:",omitempty"`
+	Mutexes                     mutexState `json:",omitzero"`
 }
 
 func (h *handle) newMember(s savedMember) *member {
 	m := &member{
 		view: h.view, index: h.inode, pages: h.pages, step: make(chan struct{}, 1), hasTurn: s.HasTurn,
 		engine: dbindex.Engine(s.Engine), name: string(s.Name), owner: s.Owner, tag: dbindex.Tag(s.Tag),
+		mutexes: s.Mutexes,
 	}
 	m.life, m.end = context.WithCancel(context.Background())
 	m.onlyReads.Store(s.OnlyReads)
@@ -68,9 +72,11 @@ func (f *FS) suspendMembers() map[file.Ino]savedMember {
 	saved := map[file.Ino]savedMember{}
 	for _, stored := range f.members.Range {
 		if m, ok := stored.(*member); ok {
-			had := m.stop()
+			m.stop()
+			mutexes, had := m.state()
 			saved[m.index.ino] = savedMember{
 				uint64(m.engine), m.owner, []byte(m.name), uint32(m.tag), had, m.onlyReads.Load(), m.damaged.Load(),
+				mutexes,
 			}
 		}
 	}

@@ -14,7 +14,7 @@ import (
 
 // databaseUser evaluates each line, and prints the result. add gives the new number of rows.
 const databaseUser = `
-import lmdb, os, sqlite3, sys
+import concurrent.futures, lmdb, os, sqlite3, sys
 engine, path, sync = sys.argv[1:]
 if engine == "sqlite":
     db = sqlite3.connect("file:" + path, uri=True, isolation_level=None)
@@ -31,6 +31,14 @@ else:
             rows = len(list(txn.cursor())) + 1
             txn.put(b"%d" % rows, b"")
         return rows
+    def begin():
+        global txn
+        txn = db.begin(write=True)
+        return txn.put(b"open", b"")
+    def add_later():
+        global later
+        later = concurrent.futures.ThreadPoolExecutor().submit(add)
+        return not concurrent.futures.wait([later], 1).done
 for line in sys.stdin:
     try:
         print(repr(eval(line)), flush=True)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -26,14 +27,15 @@ import (
 //  4. It drops the pages, publishes the database's other files, then the index with the mark, and unlocks.
 const (
 	leastTurn  = 30 * time.Millisecond // so that a transaction gets done in one
-	writerTurn = 10 * leastTurn        // while SQLite has an exclusive lock, for which the others would only wait
+	writerTurn = 10 * leastTurn        // while a process has an exclusive lock or a mutex, for which others may wait
 	faultWait  = 4 * time.Millisecond  // see admit; it grows with each drop that a fault has made useless
 )
 
-// awaitTurn comes before a read. A fault that fails is a SIGBUS, so it waits for as long as h keeps its locks.
+// awaitTurn comes before a read. A fault that fails is a SIGBUS, so it waits for as long as h keeps its locks. It
+// waits for space only as long as a write would.
 func (h *handle) awaitTurn(cancel <-chan struct{}, in *fuse.ReadIn) fuse.Status {
 	f := h.view
-	for in.ReadFlags&fuse.READ_LOCKOWNER == 0 {
+	for began := time.Now(); in.ReadFlags&fuse.READ_LOCKOWNER == 0; {
 		m := f.member(h.inode.ino)
 		if m == nil || m.admit() {
 			break
@@ -48,8 +50,8 @@ func (h *handle) awaitTurn(cancel <-chan struct{}, in *fuse.ReadIn) fuse.Status 
 		if dc.Progress(ctx); err == nil {
 			err = m.beginTurn(ctx)
 		}
-		st := fuse.OK
-		if kind := dc.KindOf(err); kind == dc.Unavailable || kind == dc.NoSpace || m.life.Err() != nil {
+		st, kind := fuse.OK, dc.KindOf(err)
+		if kind == dc.Unavailable || kind == dc.NoSpace && time.Since(began) < dc.OpTimeout/2 || m.life.Err() != nil {
 			if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 				synth.Report(ctx, dc.Errorf(dc.Busy, "mmap", m.name,
 					"still waiting for a user of the database in another task or on another node: %v", err))
@@ -89,7 +91,7 @@ func (m *member) show(off int64, pages []byte) {
 	}
 	m.tag.Translate(off, pages)
 	if off == 0 && len(pages) >= dbindex.HeaderBytes && m.damaged.Load() {
-		(*dbindex.Header)(pages).Repair(0)
+		(*dbindex.Header)(pages).Repair(0, 0)
 	}
 }
 
@@ -138,39 +140,56 @@ func (m *member) lockTurn(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(m.life, cancel)()
+	var full atomic.Bool
 	asking.Go(func() {
 		defer cancel()
+		began := time.Now()
 		for pause := (retry.Backoff{First: leastTurn / 3, Max: 3 * leastTurn}); !m.view.restarting.Load(); {
 			once, stop := context.WithTimeout(ctx, time.Second)
-			_, _, _ = locks.Conflict(once, turn)
-			if stop(); !pause.Wait(ctx) {
+			if _, _, _ = locks.Conflict(once, turn); time.Since(began) > databaseWait {
+				_, found, _ := locks.Conflict(once, m.lock(fullByte, fullByte))
+				full.Store(found)
+			}
+			if stop(); full.Load() || !pause.Wait(ctx) {
 				return
 			}
 		}
 	})
-	return locks.Lock(ctx, turn, true)
+	err := locks.Lock(ctx, turn, true)
+	if err != nil && full.Load() {
+		return dc.Errorf(dc.NoSpace, "mmap", m.name, "there is no space for the last writes of another of its users")
+	}
+	return err
 }
 
 // takeIndex is step 2. first says that the index was built on this connection.
 func (m *member) takeIndex(ctx context.Context, h *handle, first bool) error {
-	m.losses = m.view.losses.added.Load()
+	state, _ := m.state()
+	if state.Own == 0 { // otherwise its transaction has gone on since the last turn
+		m.losses = m.view.losses.added.Load()
+	}
 	header, err := m.index.readHeader(ctx, 0)
 	if err != nil {
 		return err
 	}
-	was, damaged := header, header.Is(m.engine) && !header.Complete() && !first
+	if state.Remote, err = m.keptElsewhere(ctx, header.Held()&^state.Own); err != nil {
+		return err
+	}
+	was, alive := header, state.Own|state.Remote
+	damaged := header.Is(m.engine) && (!header.Complete() || header.Held()&^alive != 0) && !first
+	if m.engine == dbindex.LMDB && (damaged || alive != 0) && (!header.Movable() || !h.writable) {
+		return m.cannotRepair()
+	}
 	var lastCommit uint64
 	if damaged && m.engine == dbindex.LMDB {
-		if !header.Movable() || !h.writable {
-			return m.cannotRepair()
-		}
 		if lastCommit, err = m.lastCommit(ctx); err != nil {
 			return err
 		}
 	}
 	if damaged {
-		header.Repair(lastCommit)
+		header.Repair(lastCommit, alive)
 	}
+	header.Adopt(state.Own, state.Remote)
 	if header.SetComplete(false); h.writable && header.Is(m.engine) && header != was {
 		err = m.writeHeader(ctx, h, header)
 	}
@@ -178,10 +197,19 @@ func (m *member) takeIndex(ctx context.Context, h *handle, first bool) error {
 		return err
 	}
 	m.damaged.Store(damaged && !h.writable)
+	m.admitFaults(ctx, state)
+	return nil
+}
+
+// admitFaults is step 3.
+func (m *member) admitFaults(ctx context.Context, state mutexState) {
+	if state.Own != 0 {
+		_ = m.view.cfg.Service.Unlock(ctx, m.lock(readersByte, writerByte)) // it fails only for a part of a range
+	}
+	state.Own = 0
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.hasTurn, m.began = true, time.Now()
-	return nil
+	m.hasTurn, m.began, m.mutexes = true, time.Now(), state
 }
 
 func (m *member) writeHeader(ctx context.Context, h *handle, header dbindex.Header) error {
@@ -220,10 +248,37 @@ func (m *member) endTurn(ctx context.Context) error {
 	if err := m.withdrawPages(ctx); err != nil {
 		return err
 	}
-	if err := m.publish(ctx, h, had); err != nil {
+	err := m.publish(ctx, h, had)
+	if errors.Is(err, dc.NoSpace) {
+		return errors.Join(err, h.asOpener(func(ctx context.Context) error { return m.keepTurn(ctx, h, had) }))
+	}
+	if err = cmp.Or(err, m.keepMutexes(ctx)); err != nil {
 		return err
 	}
-	return m.view.cfg.Service.Unlock(ctx, m.lock(turnByte, turnByte))
+	return m.view.cfg.Service.Unlock(ctx, m.lock(turnByte, fullByte))
+}
+
+// keepTurn lets the member's processes go on when there is no space for their writes, and tells the other members why.
+func (m *member) keepTurn(ctx context.Context, h *handle, had bool) error {
+	n := m.index
+	if err := m.view.cfg.Service.Lock(ctx, m.lock(fullByte, fullByte), false); err != nil || !had {
+		return err
+	}
+	version, unpublished := n.attr().Version, n.dirtySince(0)
+	header, err := n.readHeader(ctx, 0)
+	if err == nil && header.Complete() && !m.onlyReads.Load() {
+		header.SetComplete(false)
+		if err = m.writeHeader(ctx, h, header); err != nil {
+			return err
+		}
+		if err = n.flush(ctx); errors.Is(err, dc.NoSpace) && unpublished && n.attr().Version == version {
+			err = nil // the mark was never published
+		}
+	}
+	if state, _ := m.state(); err == nil {
+		m.admitFaults(ctx, state)
+	}
+	return err
 }
 
 // writes tells whether a process of the connection has one of SQLite's exclusive locks.
@@ -237,23 +292,26 @@ func (m *member) writes() bool {
 	})
 }
 
-// withdrawPages drops the pages until no fault has brought one back, and no mutex in them is held.
+// withdrawPages drops the pages until no fault has brought one back. For some time it also looks for a moment
+// at which no thread holds a mutex, since another member may be waiting for that.
 func (m *member) withdrawPages(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout/2)
 	defer cancel()
 	defer context.AfterFunc(m.life, cancel)()
-	for delay := faultWait; !m.lacksTurn(); delay = min(delay+faultWait, 3*leastTurn) {
+	state, _ := m.state()
+	for delay, began := faultWait, time.Now(); !m.lacksTurn(); delay = min(delay+faultWait, 3*leastTurn) {
 		m.mu.Lock()
 		m.delay = delay
 		m.mu.Unlock()
 		err := m.index.dropUnless(ctx, m.pages, func() bool { return false })
 		header, unread := m.index.readHeader(ctx, 0)
 		fills := m.pages.Fills()
-		m.afterDrop(err == nil && unread == nil && !header.Locked())
+		locked := header.Held()&^state.Remote != 0 && time.Since(began) < writerTurn
+		m.afterDrop(err == nil && unread == nil && !locked, &header)
 		if err = errors.Join(err, unread); err != nil {
 			return err
 		}
-		if header.Locked() { // its release needs a page
+		if locked { // its release needs a page
 			pollUntil(ctx, leastTurn, func() bool { return !m.pages.HasDropped(fills) || m.pages.Fills() != fills })
 			delay = 0
 		}
@@ -274,7 +332,7 @@ func (m *member) beforeDrop() {
 }
 
 // afterDrop gives up the right to pages, if the drop has left none.
-func (m *member) afterDrop(succeeded bool) {
+func (m *member) afterDrop(succeeded bool, header *dbindex.Header) {
 	select {
 	case m.pages.Turn <- struct{}{}:
 		defer func() { <-m.pages.Turn }()
@@ -286,6 +344,9 @@ func (m *member) afterDrop(succeeded bool) {
 	if m.dropping != nil {
 		m.hasTurn = m.filled || !succeeded
 		close(m.dropping)
+	}
+	if s := &m.mutexes; !m.hasTurn {
+		s.Own, s.Waiters = header.Held()&^s.Remote, s.Waiters || header.Awaited()&s.Remote != 0
 	}
 	m.delay, m.dropping = 0, nil
 }
@@ -308,7 +369,7 @@ func (m *member) publish(ctx context.Context, h *handle, had bool) error {
 		return failure
 	}
 	header, err := m.index.readHeader(ctx, 0)
-	complete := had && !header.Locked() && !m.lostWrites(append(files, m.index))
+	complete := had && !m.lostWrites(append(files, m.index))
 	if complete && header.Is(m.engine) && h.writable && !m.onlyReads.Load() && m.index.attr().Nlink > 0 {
 		header.SetComplete(true)
 		err = m.writeHeader(ctx, h, header)

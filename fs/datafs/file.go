@@ -140,7 +140,9 @@ func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fu
 		h.inode.followChange(ctx)
 	}
 	h.keepPages(ctx, a, out)
-	h.inode.noteWriteback()
+	if h.pageUse().Reads {
+		h.inode.noteWriteback()
+	}
 	return fuse.OK
 }
 

@@ -14,6 +14,15 @@ import (
 
 // Read implements fuse.RawFileSystem.
 func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
+	if f.pages.is(in.Pid) { // for wakeWaiters; it has no handle of its own
+		m := f.member(file.Ino(in.NodeId))
+		if m == nil || m.lacksTurn() {
+			return nil, fuse.EIO
+		}
+		if h := m.user(); h != nil {
+			in.Fh = h.number
+		}
+	}
 	h, st := f.opened(&in.InHeader, in.NodeId, in.Fh)
 	if h == nil {
 		return nil, st

@@ -32,6 +32,7 @@ type handleLocks struct {
 	triedFirst atomic.Bool  // it has tested or tried an exclusive presence lock
 	unmapped   atomic.Bool  // it has lost its locks, and nobody had the file mapped afterwards
 	noMember   atomic.Bool  // it has locks from a daemon that saved no member, as that of 0.14 never does
+	wrote      atomic.Bool  // by write(2), since its last unlock of the whole file
 	clashed    atomic.Bool  // see refuseStores
 
 	notMapping atomic.Pointer[addressSpace] // see releaseStores

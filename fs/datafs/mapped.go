@@ -10,7 +10,8 @@ import (
 	"missingos/srv/dc"
 )
 
-// writeBack takes pages that were stored to through a mapping. A drop may be waiting for it, so it waits for none.
+// writeBack takes pages that were stored to through a mapping. A drop may be waiting for it, so it waits only for
+// that of the host's pages: a clash with those must be found before the task can succeed.
 func (h *handle) writeBack(ctx context.Context, off int64, data []byte) error {
 	who, _ := dc.PrincipalOf(ctx)
 	n, p := h.inode, h.pages
@@ -31,6 +32,9 @@ func (h *handle) writeBack(ctx context.Context, off int64, data []byte) error {
 	}
 	p.Stored() // again, for the pages that were read meanwhile
 	p.Twins.Wrote(off, data, true, p.NeedsTwins())
+	if own := n.pages.Conn(h.view.own); h.view.guest && own != nil && own.MayHaveStores() && !own.MayHoldPage() {
+		n.awaitEach(ctx, p, []*connPages{own}, n.catchUp)
+	}
 	n.catchUpLater(n.pages.Outdated(p)...)
 	return conflict
 }
@@ -58,8 +62,13 @@ func (h *handle) mergePages(ctx context.Context, off int64, data []byte) (_ []by
 	if err != nil {
 		return nil, nil, err
 	}
-	if p.LacksStores() && p.Twins.Clash(merged, off, data[:size]) {
-		return nil, nil, h.refuseStores()
+	for at, others := 0, p.LacksStores(); others != nil && at < size; at += os.Getpagesize() {
+		if end := min(at+os.Getpagesize(), size); p.Twins.Clash(merged[at:], off+int64(at), data[at:end]) {
+			if conflict == nil {
+				data, conflict = slices.Clone(data), h.refuseStores(others)
+			}
+			copy(data[at:end], merged[at:])
+		}
 	}
 	doubt := p.Twins.Doubt()
 	if doubted && !p.Twins.Covers(off, data) {

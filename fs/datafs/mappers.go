@@ -3,6 +3,7 @@ package datafs
 import (
 	"context"
 	"fmt"
+	"maps"
 	"os"
 	"regexp"
 	"slices"
@@ -50,6 +51,9 @@ func (h *handle) releaseStores(ctx context.Context, thread uint32, l file.Lock) 
 	if f.guest && !h.pages.HasCached() { // its reads and writes leave no pages, so some process of it maps the file
 		return n.dropPages(ctx, h.pages)
 	}
+	if l.End == file.LockEnd && l.Start == 0 && !h.wrote.Swap(false) { // another process has done the work, if any
+		return n.dropPages(ctx, h.pages)
+	}
 	// Most programs that lock a file never map it. Their mappings are read again only when their total size changes.
 	sizes, _ := os.ReadFile(fmt.Sprintf("/proc/%d/statm", thread))
 	size, _, _ := strings.Cut(string(sizes), " ")
@@ -71,11 +75,30 @@ func (f *FS) heldLocks(ino file.Ino) []file.Lock {
 	return f.lockLister.HeldLocks(ino)
 }
 
-// refuseStores is for pages in which another connection has stored to the same bytes. Few programs call msync, so the
-// next fault fails too, and a task is ended.
-func (h *handle) refuseStores() error {
-	h.clashed.Store(true)
-	h.task.end(lostStores)
+// refuseStores is for pages in which one of some other connections has stored to the same bytes. Few programs call
+// msync, so the next fault fails too, and a task is ended. The kernel does not say whose stores it writes back, so that
+// holds for all that could map the file. A program outside tasks may end unaware, so then the others' tasks end too.
+func (h *handle) refuseStores(others []*FS) error {
+	f := h.view
+	f.mu.Lock()
+	handles := slices.Collect(maps.Values(f.handles))
+	f.mu.Unlock()
+	for _, user := range handles {
+		if user.inode != h.inode || !user.pageUse().Maps {
+			continue
+		}
+		user.clashed.Store(true)
+		user.task.end(lostStores)
+		for _, other := range others {
+			if user.task == nil && h.inode.pages.Conn(other) != nil {
+				other.task.Load().end(lostStores)
+			}
+		}
+	}
+	return h.clashError()
+}
+
+func (h *handle) clashError() error {
 	return h.refuseSharing(dc.Errorf(dc.Conflict, "mmap", h.inode.ino.String(),
 		"another task or the host has stored to the same bytes, and they share no memory with this process; "+
 			"lock the file around such stores, or run both programs in one task"))

@@ -106,7 +106,7 @@ func (h *handle) fillPages(ctx context.Context, in *fuse.ReadIn, dst []byte) (in
 		races = p.Fill(pagecache.Use{Thread: in.Pid, From: off, To: off + int64(len(dst))})
 	}
 	if h.clashed.Load() {
-		return 0, h.refuseStores()
+		return 0, h.clashError()
 	}
 	got, err := h.read(ctx, in, dst)
 	if err != nil {
@@ -147,6 +147,7 @@ func (h *handle) write(ctx context.Context, in *fuse.WriteIn, data []byte) error
 	n, p, off, route := h.inode, h.pages, int64(in.Offset), h.routeOf(in)
 	use := pagecache.Use{Thread: in.Pid, From: off, To: off + int64(len(data))}
 	through := route == pagecache.Through
+	h.wrote.Store(true)
 	if through && h.view.guest {
 		h.usesPages(ctx)
 	} else if through { // a record would slow down each new file

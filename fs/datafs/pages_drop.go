@@ -238,6 +238,7 @@ func (f *FS) tendPages(files []*inode) {
 	var unclaimed []*inode
 	for _, n := range files {
 		n.catchUpLater(n.pages.LackingWrites()...)
+		n.tendWaiters()
 		if n.staysUnclaimed() && canInspect(n.pagedBy.Load()) {
 			unclaimed = append(unclaimed, n)
 		}

@@ -215,8 +215,8 @@ func (f *FS) statDropped(cancel <-chan struct{}, h *fuse.InHeader, ino file.Ino)
 }
 
 // dropPagesOf blocks until the pages are gone, or ctx ends. The caller must hold nothing that a request of the kernel
-// may wait for.
-func (f *FS) dropPagesOf(ctx context.Context, ino file.Ino) error {
+// may wait for. wake is as in a selfcall.Call.
+func (f *FS) dropPagesOf(ctx context.Context, ino file.Ino, wake ...int) error {
 	if !f.reachesPages() {
 		return dropError(ino, errors.New("the daemon cannot reach the task's mount"))
 	}
@@ -231,12 +231,13 @@ func (f *FS) dropPagesOf(ctx context.Context, ino file.Ino) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(p.life, cancel)()
-	err := p.open(ctx, selfcall.Call{Dir: []byte(p.root), Name: strconv.AppendUint([]byte(pagesName), uint64(ino), 10)})
+	name := strconv.AppendUint([]byte(pagesName), uint64(ino), 10)
+	err := p.open(ctx, selfcall.Call{Dir: []byte(p.root), Name: name, Wake: wake})
 	// A daemon that is not root cannot open what its user may not read: there the kernel's own check has to do.
 	if errors.Is(err, unix.EACCES) && os.Geteuid() != 0 {
 		return nil
 	}
-	if err == nil {
+	if err == nil && wake == nil {
 		f.task.Load().droppedPages(ino)
 	}
 	return dropError(ino, err)

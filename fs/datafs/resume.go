@@ -64,6 +64,9 @@ func (f *FS) Resume(state json.RawMessage, done func()) {
 	if !f.guest {
 		replaced()
 		f.expectTasks(handles)
+		if len(f.staleMappers.handles) > 0 {
+			f.done.Go(func() { f.failWaiters(f.staleMappers.has) })
+		}
 	}
 	if inos := f.task.Load().inheritedFiles(); !planned && len(inos) > 0 {
 		f.done.Go(func() { f.dropInheritedPages(inos) })

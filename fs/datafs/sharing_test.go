@@ -357,3 +357,36 @@ func TestAStoreUndoesNoWriteAfterTheClaimWasLost(t *testing.T) {
 		wantContent(t, b+"/g", ".B"+rest+"S")
 	})
 }
+
+// A program of the host may check nothing, and end before its next access.
+func TestATaskIsEndedIfItsStoresReplaceThoseOfTheHost(t *testing.T) {
+	n := newRestartingNode(t)
+	task := n.runTask(t)
+	write(t, n.data+"/f", "..")
+	host, guest := child(t, storePath+"="+n.data+"/f"), child(t, storePath+"="+task.data+"/f")
+	guest("")
+	host("0")
+	guest("0 sync")
+	n.wantLost(t, task.guest.Attempt, true)
+}
+
+func TestOnlyThePageWithAClashIsRefused(t *testing.T) {
+	n, page := newSharingNode(t), os.Getpagesize()
+	write(t, n.data+"/f", strings.Repeat(".", page+1))
+	host, guest := child(t, storePath+"="+n.data+"/f"), child(t, storePath+"="+n.task+"/f")
+	guest("")
+	host(fmt.Sprint(0, 1, page))
+	guest("0 sync")
+	wantContent(t, n.other+"/f", "S"+strings.Repeat(".", page-1)+"S")
+}
+
+func TestStoresReachTheNextHolderIfAnotherProcessUnlocks(t *testing.T) {
+	a, b := twoMounts(t)
+	write(t, a+"/f", "..")
+	store := child(t, storePath+"="+a+"/f")
+	holder, next := open(t, a+"/f", unix.O_RDONLY|unix.O_CLOEXEC, 0), open(t, b+"/f", unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	check(t, unix.Flock(holder, unix.LOCK_EX))
+	store("0")
+	check(t, errors.Join(unix.Flock(holder, unix.LOCK_UN), unix.Flock(next, unix.LOCK_SH)))
+	wantContent(t, b+"/f", "S.")
+}

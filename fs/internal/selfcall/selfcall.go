@@ -7,6 +7,7 @@ package selfcall
 import (
 	"context"
 	"errors"
+	"math"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,6 +15,7 @@ import (
 	"slices"
 	"syscall"
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -35,12 +37,20 @@ type Call struct {
 	Name []byte
 	// Walk only looks the path Name up, and follows no symbolic link. Otherwise the file is opened for reading.
 	Walk bool
+	// Wake has offsets of futexes in the file's first page. All their waiters are woken.
+	Wake []int `json:",omitempty"`
 }
 
 // Open returns the descriptor, which the caller closes.
 func (c Call) Open() (fd int, err error) {
 	if !c.Walk {
-		return unix.Open(filepath.Join(string(c.Dir), string(c.Name)), unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+		path := filepath.Join(string(c.Dir), string(c.Name))
+		if fd, err = unix.Open(path, unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0); err == nil && len(c.Wake) > 0 {
+			if err = c.wake(fd); err != nil {
+				_ = unix.Close(fd)
+			}
+		}
+		return fd, err
 	}
 	top, err := unix.Open(string(c.Dir), unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -49,6 +59,22 @@ func (c Call) Open() (fd int, err error) {
 	defer unix.Close(top)
 	how := unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS}
 	return unix.Openat2(top, string(c.Name), &how)
+}
+
+func (c Call) wake(fd int) error {
+	const futexWake = 1
+	page, err := unix.Mmap(fd, 0, os.Getpagesize(), unix.PROT_READ, unix.MAP_SHARED)
+	if err != nil {
+		return err
+	}
+	defer unix.Munmap(page)
+	for _, at := range c.Wake {
+		_, _, errno := unix.Syscall(unix.SYS_FUTEX, uintptr(unsafe.Pointer(&page[at])), futexWake, math.MaxInt32)
+		if errno != 0 {
+			return errno
+		}
+	}
+	return nil
 }
 
 // The calls must come from the first thread, whose id is that of the process.

@@ -3,7 +3,6 @@ package dbindex
 import (
 	"encoding/binary"
 	"math/rand/v2"
-	"slices"
 )
 
 // An Engine is a kind of database. Its value is the byte of the index on which each process holds its presence lock.
@@ -74,30 +73,30 @@ func (h *Header) layout() (mutexes []int, commitAt int) {
 	return []int{readers, writer}, commitAt
 }
 
-// Movable tells whether Locked and Repair understand the index.
+// Movable tells whether Held and Repair understand the index.
 func (h *Header) Movable() bool {
 	mutexes, _ := h.layout()
 	return mutexes != nil || !h.Is(LMDB)
 }
 
-// Locked tells whether a thread holds a mutex in the index. A waiter on another connection would never be woken.
-func (h *Header) Locked() bool {
-	mutexes, _ := h.layout()
-	return slices.ContainsFunc(mutexes, func(at int) bool { return h.word(at)&mutexOwnerThreads != 0 })
-}
-
-// Repair makes an index safe to use that may lack its last holder's commits. Only LMDB needs lastCommit.
+// Repair makes an index safe to use that may lack its last holder's commits. Only LMDB needs the arguments.
 //
 // SQLite rebuilds its index from the log when the header's checksum is wrong. The other fields must stay, because a
-// writer in the middle of a transaction reads them without a check. LMDB's mutexes can only be the last holder's.
-func (h *Header) Repair(lastCommit uint64) {
+// writer in the middle of a transaction reads them without a check. LMDB's mutexes are freed, except those whose
+// holders are alive.
+func (h *Header) Repair(lastCommit uint64, alive Mutexes) {
 	if h.Is(SQLite) {
 		native.PutUint64(h[sqliteChecksumAt:], rand.Uint64())
 	}
 	if mutexes, commitAt := h.layout(); mutexes != nil {
+		if alive&Writer != 0 { // it may be in the middle of a commit
+			lastCommit = min(lastCommit, native.Uint64(h[commitAt:]))
+		}
 		native.PutUint64(h[commitAt:], lastCommit)
-		for _, at := range mutexes {
-			clear(h[at : at+mutexKindAt])
+		for i, at := range mutexes {
+			if alive&(1<<i) == 0 {
+				clear(h[at : at+mutexKindAt])
+			}
 		}
 	}
 }

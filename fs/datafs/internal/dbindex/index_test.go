@@ -22,14 +22,14 @@ func TestLayoutsOfLMDB(t *testing.T) {
 		for _, mutex := range []int{tt.readers, tt.writer} {
 			h := lmdbHeader(tt.version, tt.readers, tt.writer)
 			want := h
-			if native.PutUint32(h[mutex:], 1<<30); !h.Movable() || h.Locked() {
+			if native.PutUint32(h[mutex:], 1<<30); !h.Movable() || h.Held() != 0 {
 				t.Errorf("%v: the mutex at %d counts as held by a dead thread", tt, mutex)
 			}
-			if native.PutUint32(h[mutex:], 42); !h.Locked() {
+			if native.PutUint32(h[mutex:], 42); h.Held() == 0 {
 				t.Errorf("%v: the mutex at %d counts as free", tt, mutex)
 			}
 			native.PutUint64(want[tt.commit:], 7)
-			if h.Repair(7); h != want {
+			if h.Repair(7, 0); h != want {
 				t.Errorf("%v: the repair gives %x, want %x", tt, h, want)
 			}
 		}
@@ -41,6 +41,22 @@ func TestLayoutsOfLMDB(t *testing.T) {
 	}
 }
 
+func TestAHeldMutexComesBackFromAnotherConnection(t *testing.T) {
+	for _, tt := range []struct{ kind, awaited uint32 }{{0x90, 42 | mutexWaiters}, {0x80, 2}} {
+		h := lmdbHeader(1, 8, 64)
+		native.PutUint32(h[64+mutexKindAt:], tt.kind)
+		native.PutUint32(h[64:], tt.awaited)
+		want := h
+		if h.Adopt(0, Writer); h.Held() != Writer || h.Awaited() != 0 || h.word(64) == 42 {
+			t.Errorf("%x: the other connection sees %x", tt, h.word(64))
+		}
+		h.Repair(7, Writer)
+		if h.Adopt(Writer, 0); h != want || h.Awaited() != Writer {
+			t.Errorf("%x: the holder sees %x, want %x", tt, h, want)
+		}
+	}
+}
+
 func FuzzIndex(f *testing.F) {
 	seed := lmdbHeader(1, 8, 64)
 	f.Add(append(seed[:], "01234567pid\x00"...), uint32(5))
@@ -48,7 +64,7 @@ func FuzzIndex(f *testing.F) {
 		var h Header
 		copy(h[:], pages)
 		commit, _, _ := h.Meta()
-		if h.Repair(commit); h.Locked() {
+		if h.Repair(commit, 0); h.Held() != 0 {
 			t.Errorf("%x is locked after its repair", h)
 		}
 		tag, back := Tag(number%Tags), bytes.Clone(pages)

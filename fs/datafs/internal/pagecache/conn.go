@@ -28,6 +28,7 @@ type Conn[K comparable] struct {
 	emptied Fills  // of so many fills, no page is left
 	bare    Fills  // the last one whose pages got no twins
 	behind  Fills  // the last one before another connection wrote pages back
+	storers []K    // the connections that have done so
 
 	races
 	growth

@@ -93,14 +93,23 @@ func (c *Conn[K]) Stored() {
 	defer c.file.mu.Unlock()
 	for _, other := range c.file.conns {
 		if other != c {
+			if other.behind <= other.emptied {
+				other.storers = nil
+			}
+			if !slices.Contains(other.storers, c.Key) {
+				other.storers = append(other.storers, c.Key)
+			}
 			other.behind = other.fills
 		}
 	}
 }
 
-// LacksStores tells whether the connection may have pages from before another one's stores.
-func (c *Conn[K]) LacksStores() bool {
+// LacksStores gives the other connections whose stores the pages may lack.
+func (c *Conn[K]) LacksStores() []K {
 	c.file.mu.Lock()
 	defer c.file.mu.Unlock()
-	return c.behind > c.emptied
+	if c.behind <= c.emptied {
+		return nil
+	}
+	return c.storers
 }
