@@ -34,9 +34,10 @@ type member struct {
 	onlyReads atomic.Bool // this turn began without a handle that can write
 	damaged   atomic.Bool // and so the index could not be repaired
 
-	step   chan struct{} // holds a token while a turn begins or ends, and guards the next two
+	step   chan struct{} // holds a token while a turn begins or ends, and guards the next three
 	began  time.Time
-	losses uint64 // losses.added at that time
+	losses uint64    // losses.added at that time
+	fullAt time.Time // when keepTurn last locked fullByte
 
 	mu       sync.Mutex
 	hasTurn  bool

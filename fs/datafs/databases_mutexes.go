@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -14,6 +13,7 @@ import (
 
 	"missingos/fs/datafs/internal/dbindex"
 	"missingos/fs/datafs/internal/host"
+	"missingos/fs/internal/mounts"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
 )
@@ -26,7 +26,7 @@ import (
 type mutexState struct {
 	Own     dbindex.Mutexes `json:",omitempty"` // held on its connection at the end of its last turn
 	Remote  dbindex.Mutexes `json:",omitempty"` // held elsewhere at the beginning of that turn, or of the present one
-	Waiters bool            `json:",omitempty"` // a thread has begun to wait for such a one in a past turn
+	Waiters dbindex.Mutexes `json:",omitempty"` // for which a thread has begun to wait while they were remote
 }
 
 var mutexBytes = map[dbindex.Mutexes]uint64{dbindex.Readers: readersByte, dbindex.Writer: writerByte}
@@ -78,32 +78,43 @@ func (n *inode) tendWaiters() {
 		if !ok || f.restarting.Load() {
 			continue
 		}
-		if state, hasTurn := m.state(); !state.Waiters && (state.Remote == 0 || !hasTurn) || m.tended.Swap(true) {
+		if state, hasTurn := m.state(); state.Waiters == 0 && (state.Remote == 0 || !hasTurn) {
 			continue
 		}
-		n.fs.done.Go(func() {
-			if f.member(n.ino) != m {
-				f.failWaiters(func(ino file.Ino) bool { return ino == n.ino })
-				return
-			}
-			defer m.tended.Store(false)
-			if h := m.user(); h != nil {
-				_ = h.asOpener(m.wakeWaiters) // the next look tries again
-			}
-		})
+		if !m.tended.Swap(true) {
+			n.fs.done.Go(m.tend)
+		}
+	}
+}
+
+func (m *member) tend() {
+	f, n := m.view, m.index
+	f.awaitTasks()
+	if f.member(n.ino) != m && m.life.Err() == nil {
+		n.lossesSoFar()
+		for _, h := range n.formerHolders() {
+			_, _ = h.guard(m.life) // which ends its task
+		}
+		f.failWaiters(func(ino file.Ino) bool { return ino == n.ino })
+		return
+	}
+	defer m.tended.Store(false)
+	if h := m.user(); h != nil {
+		_ = h.asOpener(m.wakeWaiters) // the next look tries again
 	}
 }
 
 // wakeWaiters has the waiters try again, once a holder has had another turn or has died.
 func (m *member) wakeWaiters(ctx context.Context) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(m.life, cancel)()
+	defer context.AfterFunc(m.view.own.life, cancel)()
 	state, hasTurn := m.state()
-	if kept, err := m.keptElsewhere(ctx, state.Remote); err != nil || kept != 0 && kept == state.Remote {
-		return err
-	}
-	if hasTurn && state.Remote != 0 { // the next turn repairs the index
+	kept, err := m.keptElsewhere(ctx, state.Remote|state.Waiters)
+	if err == nil && hasTurn && state.Remote&^kept != 0 { // the next turn repairs the index
 		return m.endTurn(ctx)
-	}
-	if err := m.beginTurn(ctx); err != nil {
+	} else if err != nil || state.Waiters&^kept == 0 {
 		return err
 	}
 	select {
@@ -112,28 +123,66 @@ func (m *member) wakeWaiters(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	header, err := m.index.readHeader(ctx, 0)
-	if err != nil || m.lacksTurn() || m.life.Err() != nil {
+	if err := m.takeTurn(ctx); err != nil {
 		return err
 	}
-	err = m.view.dropPagesOf(ctx, m.index.ino, header.Futexes()...)
+	header, err := m.index.readHeader(ctx, 0)
+	if err != nil || m.lacksTurn() || m.view.restarting.Load() {
+		return err
+	}
+	if err := m.view.dropPagesOf(ctx, m.index.ino, header.Futexes()...); err != nil {
+		return err
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.mutexes.Waiters = err != nil
-	return err
+	m.mutexes.Waiters, m.began = 0, time.Now()
+	return nil
 }
 
-// failWaiters sends SIGBUS to threads that wait for a mutex of another connection, in an index whose locks they have
+// abandonMutexes follows a fault that has failed. If that thread is exiting, the kernel cannot free its mutexes.
+func (m *member) abandonMutexes(thread uint32) {
+	const exiting = 0x4 // PF_EXITING
+	process, err := procfs.NewProc(int(thread))
+	if state, _ := m.state(); err != nil || state.Own == 0 {
+		return
+	}
+	stat, _ := process.Stat()
+	status, _ := process.NewStatus()
+	if stat.Flags&exiting == 0 || len(status.NSpids) == 0 {
+		return
+	}
+	m.view.blocks.background(func(ctx context.Context) {
+		m.step <- struct{}{}
+		defer func() { <-m.step }()
+		ctx, _ = m.index.asUser(ctx)
+		header, _ := m.index.readHeader(ctx, 0)
+		m.mu.Lock()
+		dead := m.mutexes.Own & header.HeldBy(uint32(status.NSpids[len(status.NSpids)-1]))
+		m.mutexes.Own &^= dead
+		m.mu.Unlock()
+		for mutex, at := range mutexBytes {
+			if dead&mutex != 0 {
+				_ = m.view.cfg.Service.Unlock(ctx, m.lock(at, at)) // it fails only for a part of a range
+			}
+		}
+	})
+}
+
+// failWaiters sends SIGBUS to processes that wait for a mutex of another connection, in an index whose locks they have
 // lost. They cannot be woken, and their next fault would raise that signal too. It returns when they have unmapped it.
 func (f *FS) failWaiters(lost func(file.Ino) bool) {
+	device, err := mounts.DeviceOf(f.pages.root)
+	if err != nil { // the task has ended
+		return
+	}
 	processes, _ := host.Processes()
 	for life := f.own.life; len(processes) > 0 && retry.Sleep(life, time.Second); {
 		processes = slices.DeleteFunc(processes, func(p procfs.Proc) bool {
 			mapped := false
 			err := eachMapping(life, dropWithin, procfs.Procs{p}, func(m *procfs.ProcMap) {
-				ino := file.Ino(m.Inode)
-				if m.Perms.Shared && m.Offset == 0 && strings.Contains(filepath.Base(m.Pathname), "lock") &&
-					lost(ino) && f.member(ino) == nil && (mappedInodes{ino: {m.Dev}}).through(f, ino) {
+				ino, name := file.Ino(m.Inode), strings.TrimSuffix(m.Pathname, " (deleted)")
+				isIndex := strings.HasSuffix(name, "/lock.mdb") || strings.HasSuffix(name, "-lock")
+				if m.Dev == device && m.Offset == 0 && isIndex && lost(ino) && f.member(ino) == nil {
 					mapped = true
 					signalWaiters(p.PID, m.StartAddr)
 				}
@@ -150,7 +199,7 @@ func signalWaiters(pid int, header uintptr) {
 		call, _ := os.ReadFile(fmt.Sprintf("/proc/%d/syscall", thread.PID))
 		_, _ = fmt.Sscan(string(call), &number, &address, &operation, &value)
 		if number == unix.SYS_FUTEX && address-header < dbindex.HeaderBytes && dbindex.WaitsForRemote(uint32(value)) {
-			_ = unix.Tgkill(pid, thread.PID, unix.SIGBUS) // it may have ended
+			_ = unix.Kill(pid, unix.SIGBUS) // that thread may block it
 		}
 	}
 }

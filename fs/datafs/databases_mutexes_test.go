@@ -122,6 +122,27 @@ func TestAHeldMutexOfLMDBAndItsWaitersOutliveARestart(t *testing.T) {
 	waiter("later.result(30)", 3)
 }
 
+func TestAWriterOfLMDBIsWokenBesideABusyReader(t *testing.T) {
+	n := newSharingNode(t)
+	writer, waiter := useDatabase(t, "lmdb", n.data+"/db", "off"), useDatabase(t, "lmdb", n.other+"/db", "off")
+	writer("add() and begin()", "True")
+	waiter("add_later()", "True")
+	startLMDB(t, n.task+"/db", "True\nall(iter(count, 3))")
+	writer("txn.commit()", "None")
+	waiter("later.result(30)", 3)
+}
+
+func TestAMutexOfLMDBIsFreedIfItsHolderDiesOnAFullCluster(t *testing.T) {
+	n := newRestartingNode(t)
+	useDatabase(t, "lmdb", n.data+"/db", "off") // which keeps the member alive
+	holder, next := startLMDB(t, n.data+"/db", "add() and begin()"), useDatabase(t, "lmdb", n.other+"/db", "off")
+	next("count()", 1)
+	n.full.Store(true)
+	_, _ = holder.Process.Kill(), holder.Wait()
+	n.full.Store(false)
+	next("(add_later(), later.result(30))[1]", 2)
+}
+
 func TestOnAFullClusterADatabaseStaysWithItsWriterAndOthersFail(t *testing.T) {
 	n := newRestartingNode(t)
 	writer := useDatabase(t, "lmdb", n.data+"/db", "off")

@@ -32,7 +32,7 @@ const (
 )
 
 // awaitTurn comes before a read. A fault that fails is a SIGBUS, so it waits for as long as h keeps its locks. It
-// waits for space only as long as a write would.
+// waits for space only briefly, and the kernel tries several times.
 func (h *handle) awaitTurn(cancel <-chan struct{}, in *fuse.ReadIn) fuse.Status {
 	f := h.view
 	for began := time.Now(); in.ReadFlags&fuse.READ_LOCKOWNER == 0; {
@@ -51,14 +51,16 @@ func (h *handle) awaitTurn(cancel <-chan struct{}, in *fuse.ReadIn) fuse.Status 
 			err = m.beginTurn(ctx)
 		}
 		st, kind := fuse.OK, dc.KindOf(err)
-		if kind == dc.Unavailable || kind == dc.NoSpace && time.Since(began) < dc.OpTimeout/2 || m.life.Err() != nil {
+		if kind == dc.Unavailable || kind == dc.NoSpace && time.Since(began) < databaseWait || m.life.Err() != nil {
 			if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 				synth.Report(ctx, dc.Errorf(dc.Busy, "mmap", m.name,
 					"still waiting for a user of the database in another task or on another node: %v", err))
 			}
 			retry.Sleep(ctx, leastTurn)
 		} else if !f.restarting.Load() {
-			st = f.status(ctx, err)
+			if st = f.status(ctx, err); err != nil {
+				m.abandonMutexes(in.Pid)
+			}
 		}
 		if stop(); !st.Ok() || f.stopping.Load() && !f.restarting.Load() && err != nil {
 			return cmp.Or(st, fuse.EIO)
@@ -110,6 +112,11 @@ func (m *member) beginTurn(ctx context.Context) error {
 	case <-time.After(leastTurn): // another fault may have begun the turn, whose end waits for the caller's page
 		return ctx.Err()
 	}
+	return m.takeTurn(ctx)
+}
+
+// takeTurn is steps 1 to 3. The caller has m.step.
+func (m *member) takeTurn(ctx context.Context) error {
 	if err := m.life.Err(); err != nil || !m.lacksTurn() {
 		return err
 	}
@@ -219,12 +226,16 @@ func (m *member) writeHeader(ctx context.Context, h *handle, header dbindex.Head
 
 // recall ends the turn in the background. After a failure, the next question brings another try.
 func (m *member) recall() {
-	h := m.user()
-	if h == nil || m.view.restarting.Load() || m.recalled.Swap(true) {
+	if m.view.restarting.Load() || m.recalled.Swap(true) {
 		return
 	}
 	m.view.blocks.background(func(context.Context) {
 		defer m.recalled.Store(false)
+		m.view.awaitTasks()
+		h := m.user()
+		if h == nil {
+			return
+		}
 		if err := h.asOpener(m.endTurn); err != nil {
 			m.view.cfg.Log.Debug("cannot hand a database's index over", "inode", uint64(m.index.ino), "err", err)
 		}
@@ -238,6 +249,9 @@ func (m *member) endTurn(ctx context.Context) error {
 		defer func() { <-m.step }()
 	case <-ctx.Done():
 		return ctx.Err()
+	}
+	if !m.fullAt.IsZero() && time.Since(m.fullAt) > databaseWait { // there may be space again
+		m.fullAt, _ = time.Time{}, m.view.cfg.Service.Unlock(ctx, m.lock(fullByte, fullByte))
 	}
 	retry.Sleep(m.life, leastTurn-time.Since(m.began))
 	pollUntil(m.life, writerTurn-time.Since(m.began), func() bool { return !m.writes() })
@@ -261,6 +275,7 @@ func (m *member) endTurn(ctx context.Context) error {
 // keepTurn lets the member's processes go on when there is no space for their writes, and tells the other members why.
 func (m *member) keepTurn(ctx context.Context, h *handle, had bool) error {
 	n := m.index
+	m.fullAt = time.Now()
 	if err := m.view.cfg.Service.Lock(ctx, m.lock(fullByte, fullByte), false); err != nil || !had {
 		return err
 	}
@@ -346,7 +361,7 @@ func (m *member) afterDrop(succeeded bool, header *dbindex.Header) {
 		close(m.dropping)
 	}
 	if s := &m.mutexes; !m.hasTurn {
-		s.Own, s.Waiters = header.Held()&^s.Remote, s.Waiters || header.Awaited()&s.Remote != 0
+		s.Own, s.Waiters = header.Held()&^s.Remote, s.Waiters|header.Awaited()&s.Remote
 	}
 	m.delay, m.dropping = 0, nil
 }

@@ -24,13 +24,13 @@ func (h *handle) writeBack(ctx context.Context, off int64, data []byte) error {
 			}
 		}
 		merged, conflict, err = h.mergePages(ctx, off, data)
-		p.Stored()
+		p.Stored(off, off+int64(len(data)))
 		return merged, err
 	})
 	if err != nil {
 		return err
 	}
-	p.Stored() // again, for the pages that were read meanwhile
+	p.Stored(off, off+int64(len(data))) // again, for the pages that were read meanwhile
 	p.Twins.Wrote(off, data, true, p.NeedsTwins())
 	if own := n.pages.Conn(h.view.own); h.view.guest && own != nil && own.MayHaveStores() && !own.MayHoldPage() {
 		n.awaitEach(ctx, p, []*connPages{own}, n.catchUp)
@@ -62,8 +62,9 @@ func (h *handle) mergePages(ctx context.Context, off int64, data []byte) (_ []by
 	if err != nil {
 		return nil, nil, err
 	}
-	for at, others := 0, p.LacksStores(); others != nil && at < size; at += os.Getpagesize() {
-		if end := min(at+os.Getpagesize(), size); p.Twins.Clash(merged[at:], off+int64(at), data[at:end]) {
+	for at := 0; at < size; at += os.Getpagesize() {
+		page, end := off+int64(at), min(at+os.Getpagesize(), size)
+		if others := p.LacksStores(page); others != nil && p.Twins.Clash(merged[at:], page, data[at:end]) {
 			if conflict == nil {
 				data, conflict = slices.Clone(data), h.refuseStores(others)
 			}

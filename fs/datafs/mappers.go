@@ -51,7 +51,7 @@ func (h *handle) releaseStores(ctx context.Context, thread uint32, l file.Lock) 
 	if f.guest && !h.pages.HasCached() { // its reads and writes leave no pages, so some process of it maps the file
 		return n.dropPages(ctx, h.pages)
 	}
-	if l.End == file.LockEnd && l.Start == 0 && !h.wrote.Swap(false) { // another process has done the work, if any
+	if l.End == file.LockEnd && l.Start == 0 && !h.wrote.Swap(false) && h.othersMayMap(thread) {
 		return n.dropPages(ctx, h.pages)
 	}
 	// Most programs that lock a file never map it. Their mappings are read again only when their total size changes.
@@ -66,6 +66,15 @@ func (h *handle) releaseStores(ctx context.Context, thread uint32, l file.Lock) 
 		return nil
 	}
 	return n.dropPages(ctx, h.pages)
+}
+
+// othersMayMap tells whether a thread may have locked h for a process that maps the file through any handle.
+func (h *handle) othersMayMap(thread uint32) bool {
+	if h.opener != thread || !h.pageUse().Maps || h.pages.MappableHandles() > 1 {
+		return true
+	}
+	children, err := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", thread))
+	return err != nil || len(children) > 0
 }
 
 func (f *FS) heldLocks(ino file.Ino) []file.Lock {

@@ -18,8 +18,10 @@ const (
 	mutexRemote = 1 << 29
 )
 
-// WaitsForRemote tells whether a thread that passes value to futex(2) waits for a holder on another connection.
-func WaitsForRemote(value uint32) bool { return value&mutexRemote != 0 && value&mutexWaiters != 0 }
+// WaitsForRemote tells whether a thread that passes value to futex(2) may wait for a holder on another connection.
+func WaitsForRemote(value uint32) bool {
+	return value == 2 || value&mutexRemote != 0 && value&mutexWaiters != 0
+}
 
 // Futexes gives the offsets of the words on which waiters sleep.
 func (h *Header) Futexes() []int {
@@ -41,6 +43,11 @@ func (h *Header) where(is func(at int) bool) (set Mutexes) {
 // Held gives the mutexes that a thread holds, on any connection.
 func (h *Header) Held() Mutexes {
 	return h.where(func(at int) bool { return h.word(at)&mutexOwnerThreads != 0 })
+}
+
+// HeldBy gives the robust mutexes whose holder has an id in its own namespace.
+func (h *Header) HeldBy(thread uint32) Mutexes {
+	return h.where(func(at int) bool { return h.robust(at) && h.word(at)&mutexOwnerThreads&^mutexRemote == thread })
 }
 
 // Awaited gives the mutexes for which a thread may be asleep.

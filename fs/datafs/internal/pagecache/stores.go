@@ -13,10 +13,13 @@ func (f *File[K]) Mappable() bool {
 }
 
 // Mappable tells whether the connection may map the file for writing.
-func (c *Conn[K]) Mappable() bool {
+func (c *Conn[K]) Mappable() bool { return c.MappableHandles() > 0 }
+
+// MappableHandles counts the handles through which it may.
+func (c *Conn[K]) MappableHandles() int {
 	c.file.mu.Lock()
 	defer c.file.mu.Unlock()
-	return c.maps > 0
+	return c.maps
 }
 
 // WithStores gives the connections other than by whose pages may have stores that the daemon has not seen. They must
@@ -87,29 +90,33 @@ func (c *Conn[K]) MayHaveStores() bool {
 	return c.maps > 0 && c.hasPagesLocked()
 }
 
-// Stored notes that the connection writes pages back.
-func (c *Conn[K]) Stored() {
+// Stored notes that the connection writes the pages of [from, to) back.
+func (c *Conn[K]) Stored(from, to int64) {
 	c.file.mu.Lock()
 	defer c.file.mu.Unlock()
 	for _, other := range c.file.conns {
-		if other != c {
-			if other.behind <= other.emptied {
-				other.storers = nil
-			}
-			if !slices.Contains(other.storers, c.Key) {
-				other.storers = append(other.storers, c.Key)
-			}
-			other.behind = other.fills
+		if other == c {
+			continue
 		}
+		if other.behind <= other.emptied || other.storers == nil {
+			other.storers = map[K]Use{}
+		}
+		bounds := Use{From: from, To: to}
+		if was, ok := other.storers[c.Key]; ok {
+			bounds = Use{From: min(from, was.From), To: max(to, was.To)}
+		}
+		other.behind, other.storers[c.Key] = other.fills, bounds
 	}
 }
 
-// LacksStores gives the other connections whose stores the pages may lack.
-func (c *Conn[K]) LacksStores() []K {
+// LacksStores gives the other connections whose stores the page at off may lack.
+func (c *Conn[K]) LacksStores(off int64) (of []K) {
 	c.file.mu.Lock()
 	defer c.file.mu.Unlock()
-	if c.behind <= c.emptied {
-		return nil
+	for key, bounds := range c.storers {
+		if c.behind > c.emptied && bounds.From <= off && off < bounds.To {
+			of = append(of, key)
+		}
 	}
-	return c.storers
+	return of
 }
