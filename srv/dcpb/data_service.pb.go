@@ -7541,6 +7541,7 @@ type BlockPutRequest struct {
 	Sums          []byte                 `protobuf:"bytes,6,opt,name=sums,proto3" json:"sums,omitempty"`                   // file.Sums of the whole block; none from a node before 0.10
 	Next          uint64                 `protobuf:"varint,7,opt,name=next,proto3" json:"next,omitempty"`                  // a node to pass the block on to; nodes before 0.10 do not
 	Sync          bool                   `protobuf:"varint,8,opt,name=sync,proto3" json:"sync,omitempty"`                  // of PutSmall: answer when the block is on disk
+	Reserve       uint32                 `protobuf:"varint,9,opt,name=reserve,proto3" json:"reserve,omitempty"`            // a file.Reserve; nodes before 0.15 have none
 	Uncompressed  bool                   `protobuf:"varint,40,opt,name=uncompressed,proto3" json:"uncompressed,omitempty"` // store it as it is
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7630,6 +7631,13 @@ func (x *BlockPutRequest) GetSync() bool {
 		return x.Sync
 	}
 	return false
+}
+
+func (x *BlockPutRequest) GetReserve() uint32 {
+	if x != nil {
+		return x.Reserve
+	}
+	return 0
 }
 
 func (x *BlockPutRequest) GetUncompressed() bool {
@@ -8280,6 +8288,7 @@ type BlockFetch struct {
 	Nodes         []uint64               `protobuf:"varint,3,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`     // to fetch it from, best first
 	Deliver       []uint64               `protobuf:"varint,4,rep,packed,name=deliver,proto3" json:"deliver,omitempty"` // format 0.14: see file.Fetch
 	Copies        uint32                 `protobuf:"varint,5,opt,name=copies,proto3" json:"copies,omitempty"`
+	Reserve       uint32                 `protobuf:"varint,6,opt,name=reserve,proto3" json:"reserve,omitempty"`            // a file.Reserve
 	Uncompressed  bool                   `protobuf:"varint,40,opt,name=uncompressed,proto3" json:"uncompressed,omitempty"` // store it as it is
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8346,6 +8355,13 @@ func (x *BlockFetch) GetDeliver() []uint64 {
 func (x *BlockFetch) GetCopies() uint32 {
 	if x != nil {
 		return x.Copies
+	}
+	return 0
+}
+
+func (x *BlockFetch) GetReserve() uint32 {
+	if x != nil {
+		return x.Reserve
 	}
 	return 0
 }
@@ -9674,7 +9690,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04held\x18\x01 \x03(\v2\x13.dc.v1.DataFileLockR\x04held\x12-\n" +
 	"\awaiting\x18\x02 \x03(\v2\x13.dc.v1.DataFileLockR\awaiting\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x18\n" +
-	"\amissing\x18\x04 \x01(\x04R\amissing\"\xe8\x01\n" +
+	"\amissing\x18\x04 \x01(\x04R\amissing\"\x82\x02\n" +
 	"\x0fBlockPutRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05block\x18\x02 \x01(\fR\x05block\x12\x10\n" +
@@ -9683,7 +9699,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04data\x18\x05 \x01(\fR\x04data\x12\x12\n" +
 	"\x04sums\x18\x06 \x01(\fR\x04sums\x12\x12\n" +
 	"\x04next\x18\a \x01(\x04R\x04next\x12\x12\n" +
-	"\x04sync\x18\b \x01(\bR\x04sync\x12\"\n" +
+	"\x04sync\x18\b \x01(\bR\x04sync\x12\x18\n" +
+	"\areserve\x18\t \x01(\rR\areserve\x12\"\n" +
 	"\funcompressed\x18( \x01(\bR\funcompressed\"'\n" +
 	"\rBlockPutReply\x12\x16\n" +
 	"\x06synced\x18\x01 \x01(\bR\x06synced\"\xf0\x01\n" +
@@ -9721,14 +9738,15 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05sizes\x18\x01 \x03(\rR\x05sizes\"e\n" +
 	"\x11BlockFetchRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12)\n" +
-	"\x06blocks\x18\x02 \x03(\v2\x11.dc.v1.BlockFetchR\x06blocks\"\xa2\x01\n" +
+	"\x06blocks\x18\x02 \x03(\v2\x11.dc.v1.BlockFetchR\x06blocks\"\xbc\x01\n" +
 	"\n" +
 	"BlockFetch\x12\x14\n" +
 	"\x05block\x18\x01 \x01(\fR\x05block\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\rR\x04size\x12\x14\n" +
 	"\x05nodes\x18\x03 \x03(\x04R\x05nodes\x12\x18\n" +
 	"\adeliver\x18\x04 \x03(\x04R\adeliver\x12\x16\n" +
-	"\x06copies\x18\x05 \x01(\rR\x06copies\x12\"\n" +
+	"\x06copies\x18\x05 \x01(\rR\x06copies\x12\x18\n" +
+	"\areserve\x18\x06 \x01(\rR\areserve\x12\"\n" +
 	"\funcompressed\x18( \x01(\bR\funcompressed\">\n" +
 	"\x0fBlockFetchReply\x12+\n" +
 	"\x06blocks\x18\x01 \x03(\v2\x13.dc.v1.BlockFetchedR\x06blocks\"4\n" +

@@ -1022,7 +1022,9 @@ type MetaStore struct {
 	UsedBytes     int64                  `protobuf:"varint,1,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
 	FreeBytes     int64                  `protobuf:"varint,2,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
 	Blocks        int64                  `protobuf:"varint,3,opt,name=blocks,proto3" json:"blocks,omitempty"`
-	RepairRate    int64                  `protobuf:"varint,4,opt,name=repair_rate,json=repairRate,proto3" json:"repair_rate,omitempty"` // bytes a second that its disks and its link can spare for copies
+	RepairRate    int64                  `protobuf:"varint,4,opt,name=repair_rate,json=repairRate,proto3" json:"repair_rate,omitempty"`    // bytes a second that its disks and its link can spare for copies
+	RepairBytes   int64                  `protobuf:"varint,5,opt,name=repair_bytes,json=repairBytes,proto3" json:"repair_bytes,omitempty"` // see file.Store
+	ShrinkBytes   int64                  `protobuf:"varint,6,opt,name=shrink_bytes,json=shrinkBytes,proto3" json:"shrink_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1081,6 +1083,20 @@ func (x *MetaStore) GetBlocks() int64 {
 func (x *MetaStore) GetRepairRate() int64 {
 	if x != nil {
 		return x.RepairRate
+	}
+	return 0
+}
+
+func (x *MetaStore) GetRepairBytes() int64 {
+	if x != nil {
+		return x.RepairBytes
+	}
+	return 0
+}
+
+func (x *MetaStore) GetShrinkBytes() int64 {
+	if x != nil {
+		return x.ShrinkBytes
 	}
 	return 0
 }
@@ -3607,7 +3623,7 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x06cursor\x18\x15 \x01(\v2\x11.dc.v1.MetaCursorR\x06cursor\x123\n" +
 	"\vcertificate\x18( \x01(\v2\x11.dc.v1.CertReportR\vcertificate\x12\x1d\n" +
 	"\n" +
-	"has_logins\x182 \x01(\bR\thasLogins\"\x82\x01\n" +
+	"has_logins\x182 \x01(\bR\thasLogins\"\xc8\x01\n" +
 	"\tMetaStore\x12\x1d\n" +
 	"\n" +
 	"used_bytes\x18\x01 \x01(\x03R\tusedBytes\x12\x1d\n" +
@@ -3615,7 +3631,9 @@ const file_meta_service_proto_rawDesc = "" +
 	"free_bytes\x18\x02 \x01(\x03R\tfreeBytes\x12\x16\n" +
 	"\x06blocks\x18\x03 \x01(\x03R\x06blocks\x12\x1f\n" +
 	"\vrepair_rate\x18\x04 \x01(\x03R\n" +
-	"repairRate\">\n" +
+	"repairRate\x12!\n" +
+	"\frepair_bytes\x18\x05 \x01(\x03R\vrepairBytes\x12!\n" +
+	"\fshrink_bytes\x18\x06 \x01(\x03R\vshrinkBytes\">\n" +
 	"\n" +
 	"MetaCursor\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x06R\x05epoch\x12\x1a\n" +

@@ -29,12 +29,15 @@ type Fetch struct {
 	Copies  int
 
 	Uncompressed bool
+	Reserve      Reserve
 }
 
 // A Store tells how much room a node has for blocks, in bytes.
 type Store struct {
 	Used, Free int64
 	Blocks     int64
+	// ForRepair and ForShrink are what [RepairReserve] and [ShrinkReserve] allow beyond Free.
+	ForRepair, ForShrink int64
 }
 
 // A BadCopy is a block that a node should have, and has not, or not as it was written.

@@ -60,4 +60,5 @@ type BlockPut struct {
 	Verify       bool // Sums are another node's
 	Replace      bool // it takes the place of a damaged copy
 	Uncompressed bool
+	Reserve      Reserve
 }
