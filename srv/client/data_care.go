@@ -181,7 +181,7 @@ func (d *Data) FetchBlocks(ctx context.Context, n dc.NodeID, blocks []file.Fetch
 	q := &dcpb.BlockFetchRequest{}
 	for _, b := range blocks {
 		f := &dcpb.BlockFetch{Block: b.Block.Bytes(), Size: uint32(b.Bytes), Uncompressed: b.Uncompressed}
-		f.Nodes = dc.ConvertIDs[uint64](b.From)
+		f.Nodes, f.Reserve = dc.ConvertIDs[uint64](b.From), uint32(b.Reserve)
 		f.Deliver, f.Copies = dc.ConvertIDs[uint64](b.Deliver), uint32(b.Copies)
 		q.Blocks = append(q.Blocks, f)
 	}

@@ -76,7 +76,7 @@ func (d *Data) chainOf(b *newBlock, nodes []dc.NodeID) *chain {
 // deliver gets a block to one node, and tells how that went, once. For the head of a chain it goes on after that.
 func (d *Data) deliver(ctx context.Context, n dc.NodeID, b *delivery, tell func(error)) {
 	if d.rank(n) == rankSelf {
-		tell(d.putOwn(b))
+		tell(d.putOwn(b, file.ReserveOf(ctx)))
 		return
 	}
 	c := b.chain
@@ -90,7 +90,7 @@ func (d *Data) deliver(ctx context.Context, n dc.NodeID, b *delivery, tell func(
 		tell = c.orPassed(ctx, tell)
 	}
 	q := &dcpb.BlockPutRequest{Block: b.id.Bytes(), Ino: uint64(b.ino), Size: uint32(len(b.data)), Sums: b.sums}
-	q.Uncompressed = b.layout.Uncompressed()
+	q.Uncompressed, q.Reserve = b.layout.Uncompressed(), uint32(file.ReserveOf(ctx))
 	if len(b.data) <= smallBlock {
 		tell(d.putSmall(ctx, n, q, b))
 		return
@@ -129,8 +129,8 @@ func (c *chain) orPassed(ctx context.Context, tell func(error)) func(error) {
 	return func(err error) { once.Do(func() { tell(err) }) }
 }
 
-func (d *Data) putOwn(b *delivery) error {
-	if err := d.storeOwn(b.newBlock); err != nil || !slices.Contains(b.syncing, d.c.Node()) {
+func (d *Data) putOwn(b *delivery, r file.Reserve) error {
+	if err := d.storeOwn(b.newBlock, r); err != nil || !slices.Contains(b.syncing, d.c.Node()) {
 		return err
 	}
 	err := d.cfg.Store.Sync()
@@ -143,9 +143,12 @@ func (d *Data) putOwn(b *delivery) error {
 	return err
 }
 
-func (d *Data) storeOwn(b *newBlock) error {
-	if store, ok := d.cfg.Store.(interface{ PutBlock(file.BlockPut) error }); ok && b.layout.Uncompressed() {
-		return store.PutBlock(file.BlockPut{Block: b.id, Ino: b.ino, Data: b.data, Sums: b.sums, Uncompressed: true})
+func (d *Data) storeOwn(b *newBlock, r file.Reserve) error {
+	store, ok := d.cfg.Store.(interface{ PutBlock(file.BlockPut) error })
+	if ok && (b.layout.Uncompressed() || r != file.NoReserve) {
+		return store.PutBlock(file.BlockPut{
+			Block: b.id, Ino: b.ino, Data: b.data, Sums: b.sums, Uncompressed: b.layout.Uncompressed(), Reserve: r,
+		})
 	}
 	return d.cfg.Store.PutOwn(b.id, b.ino, b.data, b.sums)
 }
@@ -182,7 +185,7 @@ func (d *Data) PassBlock(ctx context.Context, n dc.NodeID, first *dcpb.BlockPutR
 	ctx, cancel := context.WithTimeout(dc.WithPrincipal(ctx, dc.System(d.c.Node())), putTimeout)
 	defer cancel()
 	q := &dcpb.BlockPutRequest{Block: first.Block, Ino: first.Ino, Size: first.Size, Sums: first.Sums}
-	q.Uncompressed = first.Uncompressed
+	q.Uncompressed, q.Reserve = first.Uncompressed, first.Reserve
 	return finish(d.put(ctx, n, q, func(yield func([]byte) bool) {
 		for {
 			select {

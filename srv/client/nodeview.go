@@ -60,6 +60,7 @@ func (v *NodeView) Refresh(ctx context.Context) ([]NodeState, error) {
 		}
 		if s := n.Store; s != nil {
 			state.Store, state.HasStore = file.Store{Used: s.UsedBytes, Free: s.FreeBytes, Blocks: s.Blocks}, true
+			state.Store.ForRepair, state.Store.ForShrink = s.RepairBytes, s.ShrinkBytes
 			state.RepairRate = s.RepairRate
 		}
 		if v.nodes[state.ID] != state {

@@ -89,7 +89,7 @@ func (b *Blocks) Fetch(ctx context.Context, q *dcpb.BlockFetchRequest) (*dcpb.Bl
 	for _, f := range q.Blocks {
 		id, err := file.ParseBlockID(f.Block)
 		if err == nil && len(f.Deliver) > 0 {
-			err = b.deliver(ctx, id, f, failed)
+			err = b.deliver(file.WithReserve(ctx, file.Reserve(f.Reserve)), id, f, failed)
 		} else if err == nil {
 			err = b.fetchOne(ctx, id, f)
 		}
@@ -133,8 +133,9 @@ func (b *Blocks) fetchOne(ctx context.Context, id file.BlockID, f *dcpb.BlockFet
 		return dc.Errorf(dc.Invalid, op, id.String(), "invalid block size of %d bytes: it must be 1 to %d",
 			f.Size, dc.MaxBlockBytes)
 	}
+	put := file.BlockPut{Block: id, Replace: damaged, Uncompressed: f.Uncompressed, Reserve: file.Reserve(f.Reserve)}
 	if id != id.Whole() {
-		return b.fetchPiece(ctx, file.BlockPut{Block: id, Replace: damaged, Uncompressed: f.Uncompressed}, f.Nodes)
+		return b.fetchPiece(ctx, put, f.Nodes)
 	}
 	data := make([]byte, f.Size)
 	var errs []error
@@ -145,7 +146,7 @@ func (b *Blocks) fetchOne(ctx context.Context, id file.BlockID, f *dcpb.BlockFet
 		got, err := b.peers.ReadFrom(ctx, dc.NodeID(n), id, 0, data)
 		switch {
 		case err == nil && got == len(data):
-			put := file.BlockPut{Block: id, Data: data, Replace: damaged, Uncompressed: f.Uncompressed}
+			put.Data = data
 			return b.store.PutBlock(put)
 		case err == nil:
 			err = dc.Errorf(dc.Corrupt, op, id.String(), "%s has %d bytes of it, not %d", dc.NodeID(n), got, len(data))

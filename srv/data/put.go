@@ -45,6 +45,7 @@ func (b *Blocks) PutSmall(_ context.Context, q *dcpb.BlockPutRequest) (*dcpb.Blo
 	}
 	err = b.store.PutBlock(file.BlockPut{
 		Block: id, Ino: file.Ino(q.Ino), Data: q.Data, Sums: q.Sums, Verify: true, Uncompressed: q.Uncompressed,
+		Reserve: file.Reserve(q.Reserve),
 	})
 	if err == nil && q.Sync {
 		err = cmp.Or(b.store.Sync(), b.stillHere(id))
@@ -84,7 +85,7 @@ func (b *Blocks) receive(stream putStream, p *passing) error {
 	}
 	return b.store.PutBlock(file.BlockPut{
 		Block: id, Ino: file.Ino(first.Ino), Data: data, Sums: first.Sums, Verify: len(first.Sums) > 0,
-		Uncompressed: first.Uncompressed,
+		Uncompressed: first.Uncompressed, Reserve: file.Reserve(first.Reserve),
 	})
 }
 

@@ -90,10 +90,11 @@ func storeMoved(was, now *dcpb.MetaStore, exact bool) bool {
 	}
 	if exact {
 		return was.UsedBytes != now.UsedBytes || was.FreeBytes != now.FreeBytes || was.Blocks != now.Blocks ||
-			was.RepairRate != now.RepairRate
+			was.RepairRate != now.RepairRate || was.ShrinkBytes != now.ShrinkBytes
 	}
 	far := func(a, b int64) bool { return max(a, b)-min(a, b) > min(a, b)/storePrecision }
-	return far(was.UsedBytes, now.UsedBytes) || far(was.FreeBytes, now.FreeBytes)
+	return far(was.UsedBytes, now.UsedBytes) || far(was.FreeBytes, now.FreeBytes) ||
+		far(was.RepairBytes, now.RepairBytes) || far(was.ShrinkBytes, now.ShrinkBytes)
 }
 
 func (t *nodeTable) removed(id dc.NodeID) bool {

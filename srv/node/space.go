@@ -14,19 +14,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/reserve"
 	"missingos/srv/internal/blockcache"
-)
-
-// The default reserve is 5% of the file system, at least 512 MiB, of a small one a quarter: Badger writes tables through memory maps, so that a disk that
-// fills up under a flush or a compaction kills the process; there must be room for those of all shards.
-const (
-	reservePercent = 5
-	reserveLeast   = 512 * dc.MiB
-	reserveShare   = 4
 )
 
 const (
 	// The reserve of inodes is reservePercent of them, within these bounds, and of very few a quarter.
+	reservePercent    = 5
+	reserveShare      = 4
 	leastInodeReserve = 128
 	mostInodeReserve  = 1024
 	// descriptorReserve is how many more files the daemon must be able to open.
@@ -45,11 +40,11 @@ var (
 	// uncached is what a write deletes cached blocks to have free, at most a little more than the reserve.
 	uncached = amount{bytes: 256 * dc.MiB, inodes: mostInodeReserve}
 	// working is what the ballast is released to keep free, at most half of the reserve.
-	working = amount{bytes: 16 * dc.MiB, inodes: 48}
+	working = amount{bytes: reserve.WorkingBytes, inodes: 48}
 	// floor is where no entry is accepted any more, at most a quarter of the reserve.
-	floor = amount{bytes: 12 * dc.MiB, inodes: 8}
-	// least is where even accepted entries are not applied, at most an eighth of the reserve. It holds one memtable.
-	least = amount{bytes: 9 * dc.MiB}
+	floor = amount{bytes: reserve.FloorBytes, inodes: 8}
+	// least is where even accepted entries are not applied, at most an eighth of the reserve.
+	least = amount{bytes: reserve.LeastBytes}
 )
 
 const (
@@ -90,8 +85,7 @@ func measureDisk(dir string, reserveBytes uint64) (disk, error) {
 	}
 	d := disk{totalBytes: st.Blocks * uint64(st.Bsize), readOnly: st.Flags&unix.ST_RDONLY != 0}
 	d.free = amount{st.Bavail * uint64(st.Bsize), st.Ffree}
-	d.reserve.bytes = cmp.Or(reserveBytes,
-		max(d.totalBytes/100*reservePercent, min(reserveLeast, d.totalBytes/reserveShare)))
+	d.reserve.bytes = cmp.Or(reserveBytes, uint64(reserve.OfNode(int64(d.totalBytes))))
 	// It is zero on file systems that have no fixed number of inodes, and report none.
 	d.reserve.inodes = max(min(st.Files/100*reservePercent, mostInodeReserve),
 		min(leastInodeReserve, st.Files/reserveShare))
@@ -156,7 +150,7 @@ type spaceState struct {
 type space struct {
 	dir     string
 	name    string // of the node
-	reserve uint64 // bytes; 0: reservePercent
+	reserve uint64 // bytes; 0: the default
 	log     *slog.Logger
 	cache   *blockcache.Cache
 

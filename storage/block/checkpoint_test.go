@@ -128,7 +128,7 @@ func TestTheStoreServesWhileItsIndexIsWritten(t *testing.T) {
 		// This record is still being written, and so lies between those of the index.
 		data := randomBytes(99, 5000)
 		slow := header{magic: magicLive, salt: s.salt, shape: shape{bytes: 5000}, id: s.NewID(), sums: file.Sum(0, data)}
-		seg, err := s.reserve("", &slow, false)
+		seg, err := s.reserve("", &slow, false, 0)
 		check(t, err)
 		check(t, seg.write(&slow, data))
 		want.put(t, s, 1, 5000)

@@ -269,7 +269,7 @@ func TestTwoPutsOfOneBlockAtOnceTakeTheRoomOfOne(t *testing.T) {
 	defer s.Close()
 	id, data := s.NewID(), randomBytes(1, dc.MiB)
 	slow := header{magic: magicLive, salt: s.salt, shape: shape{bytes: dc.MiB}, id: id, sums: file.Sum(0, data)}
-	seg, err := s.reserve("", &slow, false)
+	seg, err := s.reserve("", &slow, false, 0)
 	if err := errors.Join(err, s.Put(id, 1, data), s.settle("", &slow, seg, seg.write(&slow, data), false), s.Sync()); err != nil {
 		t.Fatal(err)
 	}

@@ -58,7 +58,7 @@ func TestAnIndexThatWasUnreadableOnceCostsNoBlock(t *testing.T) {
 func TestThePlaceOfAListedBlockIsNotUsedAgain(t *testing.T) {
 	cfg, want := unsynced(Config{Dir: t.TempDir()}), contents{}
 	s := openIdle(t, cfg)
-	seg, err := s.reserve("", &header{shape: shape{bytes: 1}}, false) // holds the stored end back
+	seg, err := s.reserve("", &header{shape: shape{bytes: 1}}, false, 0) // holds the stored end back
 	check(t, err)
 	x := want.put(t, s, 1, 5000)[0]
 	check(t, s.checkpoint(true))

@@ -413,11 +413,13 @@ func (s *Set) Stats() (sum Stats) {
 		sum.Blocks, sum.Bytes = sum.Blocks+st.Blocks, sum.Bytes+st.Bytes
 		switch {
 		case k.draining.Load() || !d.home && !allowed:
+			continue
 		case s.cfg.MaxBytes > 0 && st.Free == s.cfg.MaxBytes-st.Bytes:
 			sum.Free += st.Free
 		default:
 			free[d.id] = max(free[d.id], st.Free)
 		}
+		sum.ForRepair, sum.ForShrink = max(sum.ForRepair, st.ForRepair), max(sum.ForShrink, st.ForShrink)
 	}
 	for _, bytes := range free {
 		sum.Free += bytes

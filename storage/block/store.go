@@ -14,6 +14,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/reserve"
 )
 
 const (
@@ -33,6 +34,9 @@ type Config struct {
 	MaxBytes int64
 	// ReserveBytes is left free on the disk. Default: 5% of it.
 	ReserveBytes int64
+	// HeadroomBytes is the part of ReserveBytes that is there for blocks with a file.Reserve. Those may also exceed
+	// MaxBytes. It has a default only if ReserveBytes has.
+	HeadroomBytes int64
 	// Full, if set, tells whether to refuse new blocks whatever space is free. It must not block.
 	Full func() bool
 	// CachedBytes, if set, is space on the disk that is given up as blocks need it. It must not block.
@@ -59,6 +63,8 @@ type Stats struct {
 	Total  int64 // Free and everything written
 	// DisksAway is how many disks of a [Set] do not work. Their blocks are not counted.
 	DisksAway int
+	// ForRepair and ForShrink are as in file.Store.
+	ForRepair, ForShrink int64
 }
 
 // Store keeps blocks. It is safe for concurrent use.
@@ -241,7 +247,7 @@ func (s *Store) PutBlock(b file.BlockPut) error {
 			data, h.table, h.compressed = small, table, uint32(len(small))
 		}
 	}
-	seg, err := s.reserve(op, &h, replace)
+	seg, err := s.reserve(op, &h, replace, b.Reserve)
 	if err != nil || seg == nil {
 		return err
 	}
@@ -265,7 +271,7 @@ func (seg *segment) write(h *header, data []byte) error {
 }
 
 // reserve finds room for a record and notes that it is being written; no segment means that the block is there already, and is not to be replaced.
-func (s *Store) reserve(op string, h *header, replace bool) (*segment, error) {
+func (s *Store) reserve(op string, h *header, replace bool, r file.Reserve) (*segment, error) {
 	need := h.room()
 	s.measure()
 	s.mu.Lock()
@@ -277,7 +283,7 @@ func (s *Store) reserve(op string, h *header, replace bool) (*segment, error) {
 		if _, ok := s.index.get(h.id); ok && !replace {
 			return nil, nil
 		}
-		if free := s.freeLocked(); free < need {
+		if free := s.freeLocked(r); free < need {
 			return nil, dc.Errorf(dc.NoSpace, op, h.id.String(),
 				"node %s has no space for %d more bytes (%d free above its reserve)", s.cfg.Node, need, max(free, 0))
 		}
@@ -359,19 +365,24 @@ func (s *Store) measure() {
 	size := int64(st.Blocks) * st.Bsize
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.size, s.free, s.freeAt = size, int64(st.Bavail)*st.Bsize-cmp.Or(s.cfg.ReserveBytes, size/20), time.Now()
-	s.free += cached
+	s.size, s.freeAt = size, time.Now()
+	s.free = int64(st.Bavail)*st.Bsize + cached - cmp.Or(s.cfg.ReserveBytes, reserve.OfStore(size))
 }
 
 // freeLocked is how many bytes may still be written, as last measured.
-func (s *Store) freeLocked() int64 {
+func (s *Store) freeLocked(r file.Reserve) int64 {
 	if s.cfg.Full != nil && s.cfg.Full() {
 		return 0
 	}
-	if s.cfg.MaxBytes > 0 {
-		return min(s.free, s.cfg.MaxBytes-s.bytes)
+	headroom := s.cfg.HeadroomBytes
+	if s.cfg.ReserveBytes == 0 {
+		headroom = reserve.Headroom(reserve.OfStore(s.size))
 	}
-	return s.free
+	intoHeadroom, beyondLimit := reserve.Allowance(r, headroom, s.cfg.MaxBytes)
+	if s.cfg.MaxBytes > 0 {
+		return min(s.free+intoHeadroom-beyondLimit, s.cfg.MaxBytes-s.bytes) + beyondLimit
+	}
+	return s.free + intoHeadroom
 }
 
 // forget drops a block from the index whose record turned out to be deleted.

@@ -149,8 +149,12 @@ func (s *Store) Stats() Stats {
 func (s *Store) lastStats() Stats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	free := max(0, s.freeLocked())
-	return Stats{Blocks: s.index.count, Bytes: s.bytes, Free: free, Total: free + s.bytes}
+	free := max(0, s.freeLocked(file.NoReserve))
+	return Stats{
+		Blocks: s.index.count, Bytes: s.bytes, Free: free, Total: free + s.bytes,
+		ForRepair: max(0, s.freeLocked(file.RepairReserve)-free),
+		ForShrink: max(0, s.freeLocked(file.ShrinkReserve)-free),
+	}
 }
 
 // Blocks lists all blocks by id, as they are now.

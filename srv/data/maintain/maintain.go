@@ -56,7 +56,7 @@ func (n *Node) Usage() *dcpb.MetaStore {
 	// A disk that is away may have the only copy of a block, so the node must not count as empty and be removed.
 	return &dcpb.MetaStore{
 		UsedBytes: s.Bytes, FreeBytes: s.Free, Blocks: int64(max(s.Blocks, s.DisksAway)),
-		RepairRate: n.repairRate.Load(),
+		RepairRate: n.repairRate.Load(), RepairBytes: s.ForRepair, ShrinkBytes: s.ForShrink,
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/pathname"
+	"missingos/srv/dc/reserve"
 	"missingos/srv/tree"
 	"missingos/storage/block"
 )
@@ -37,12 +38,12 @@ func (b *set) openDisks(env *tree.Env) (*block.Set, error) {
 	if env.Worker && b.settings.Disks != "" {
 		return nil, errors.New("--store: a worker keeps no blocks")
 	}
-	// Blocks leave more free than the node's reserve, so that a disk full of blocks stops no group from growing.
-	reserve := env.Disk().Reserve
+	ofNode := int64(env.Disk().Reserve)
+	headroom := reserve.Headroom(ofNode)
 	return block.OpenSet(block.SetConfig{
 		Config: block.Config{
 			Dir: BlocksDir(env.Dir), Node: env.Node, Fatal: env.Fatal, Log: env.Log,
-			ReserveBytes: int64(reserve + min(reserve/4, dc.GiB)), MaxBytes: b.core.StoreBytes,
+			ReserveBytes: ofNode + headroom, HeadroomBytes: headroom, MaxBytes: b.core.StoreBytes,
 			Full:     func() bool { return env.Disk().Shortage != "" },
 			Compress: func() bool { return true },
 			CachedBytes: func() int64 {

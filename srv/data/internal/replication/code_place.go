@@ -166,11 +166,11 @@ func (c *Manager) pieceTarget(h held, others, except []dc.NodeID) dc.NodeID {
 
 // rendezvous gives the two nodes with the highest scores for a key, among those with room that share least with others.
 func (c *Manager) rendezvous(h held, key nodePair, others, except []dc.NodeID) (first, second dc.NodeID) {
-	now := time.Now()
-	for _, t := range c.targets.tiers(c.members, others) {
+	now, targets := time.Now(), c.targetsOf(h)
+	for _, t := range targets.tiers(c.members, others) {
 		var best, next uint64
 		for i := range t.size {
-			n := c.targets.node(t, i)
+			n := targets.node(t, i)
 			switch score := key.affinity(n); {
 			case score < next || slices.Contains(except, n) || !c.accepts(h, n, now):
 			case score >= best:

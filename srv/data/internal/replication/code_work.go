@@ -90,6 +90,7 @@ func (c *Manager) expectLocked(t task, sign int) {
 // order is what the target of a task is asked for.
 func (t task) order() file.Fetch {
 	f := file.Fetch{Block: t.block, Bytes: t.blockBytes, From: t.sources, Uncompressed: t.layout.Uncompressed()}
+	f.Reserve = t.reserve
 	switch {
 	case t.converts:
 		f.Deliver, f.Copies = t.made, t.layout.Replicas()

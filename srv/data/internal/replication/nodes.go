@@ -133,8 +133,14 @@ func (c *Manager) pollStores(ctx context.Context) []Member {
 }
 
 func (c *Manager) setStoreLocked(n dc.NodeID, store file.Store, known bool) {
-	was := c.usableLocked(n)
+	was, hadRoom := c.usableLocked(n), c.nodes[n].firstWithRoom()
 	c.nodes[n].Store, c.nodes[n].known = store, known
+	if now := c.nodes[n].firstWithRoom(); now != hadRoom {
+		c.targets = nil
+		if hadRoom == 0 || now == file.RepairReserve {
+			c.dueAfterLocked(0)
+		}
+	}
 	if now := c.usableLocked(n); now != was {
 		c.targets = nil
 		if now { // blocks may have been waiting for a node with room
@@ -199,6 +205,8 @@ type targetList struct {
 	zones map[string]nodeRange
 	racks map[[2]string]nodeRange
 	stale bool // copies have filled one of the nodes
+
+	withReserve *targetList // see targetsOf
 }
 
 type nodeRange struct{ from, to int }
@@ -292,7 +300,8 @@ func (c *Manager) target(h held, others, except []dc.NodeID) (dc.NodeID, bool) {
 		others = slices.Concat(others, h.excluded)
 	}
 	thirds, _ := c.thirdsOf(others)
-	for _, t := range c.targets.tiers(c.members, others) {
+	targets := c.targetsOf(h)
+	for _, t := range targets.tiers(c.members, others) {
 		unfit := func(n dc.NodeID) bool {
 			zones, racks := c.shared(n, others)
 			return zones != t.zones || racks != t.racks || !fits(n)
@@ -309,7 +318,7 @@ func (c *Manager) target(h held, others, except []dc.NodeID) (dc.NodeID, bool) {
 		if len(known) > 0 {
 			return c.pick(len(known), func(i int) dc.NodeID { return known[i] }, fits, now), true
 		}
-		if n := c.pick(t.size, func(i int) dc.NodeID { return c.targets.node(t, i) }, fits, now); n != 0 {
+		if n := c.pick(t.size, func(i int) dc.NodeID { return targets.node(t, i) }, fits, now); n != 0 {
 			return n, true
 		}
 		if t.size > targetsVisited { // one of the rest may have room
@@ -343,6 +352,8 @@ func (c *Manager) pick(count int, node func(int) dc.NodeID, fits func(dc.NodeID)
 
 // accepts tells whether a node can be given a copy of a block. c.mu must be held.
 func (c *Manager) accepts(h held, n dc.NodeID, now time.Time) bool {
-	return c.members[n].open() && c.room(n, h.Bytes) && !slices.Contains(h.excluded, n) &&
+	free := c.nodes[n].freeWith(h.reserve)
+	room := c.room(n, h.Bytes) || free > 0 && free-c.nodes[n].coming > int64(h.Bytes)
+	return c.members[n].open() && room && !slices.Contains(h.excluded, n) &&
 		!now.Before(c.nodes[n].avoidUntil)
 }

@@ -32,6 +32,7 @@ type task struct {
 
 	blockBytes int
 	coding     data.BlockCoding
+	reserve    file.Reserve
 	// The rest is for a block that has pieces or gets them.
 	spare    int         // losses that it survives, before
 	sources  []dc.NodeID // the entries to read
@@ -44,7 +45,7 @@ type task struct {
 func newTask(h held, class, copies int) task {
 	return task{
 		block: h.Block, bytes: h.Bytes, layout: h.Layout, class: class, copies: copies, from: h.up, was: h.Nodes,
-		blockBytes: h.Bytes, coding: h.Coding,
+		blockBytes: h.Bytes, coding: h.Coding, reserve: h.reserve,
 	}
 }
 
@@ -59,6 +60,7 @@ type held struct {
 
 	youngFor   time.Duration // until it is old enough for its code
 	repairOnly bool          // a conversion has failed, which must not delay a repair
+	reserve    file.Reserve  // that the plan may use
 
 	excluded           []dc.NodeID // nodes that have yet to delete a copy, or have just failed to fetch one
 	batched            []dc.NodeID // targets of batches that the block could join

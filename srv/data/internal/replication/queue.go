@@ -98,7 +98,10 @@ func (c *Manager) planNow(h held) (task, bool) {
 	if h.shiftTo != 0 {
 		return c.shift(h, h.shiftFrom, h.shiftTo)
 	}
-	return c.plan(h)
+	if t, ok := c.plan(h); ok {
+		return t, true
+	}
+	return c.planInReserve(h)
 }
 
 // postponeLocked has a block that nothing can be done for tried again, if it needs work and the obstacle may pass
