@@ -12,10 +12,12 @@ import (
 
 // An Image is the file of a disk, as its holder uses it (docs/design/disks.md). Calls are made as ctx's principal, and
 // may be concurrent. After dc.Unavailable, dc.Again, dc.Conflict or dc.NoSpace nothing is lost, and the call may be
-// repeated. After any other error, earlier writes may be lost.
+// repeated. After any other error, earlier writes may be lost. The calls of a check and a mount are to have
+// file.DeleteReserve, which also exempts them from quotas.
 type Image struct {
 	handle *handle
 	token  uint64
+	space  imageSpace
 }
 
 // OpenImage opens an image that this node holds under a token. Any earlier Image of it must have been closed.
@@ -70,22 +72,32 @@ func (i *Image) WriteAt(ctx context.Context, p []byte, off int64) error {
 	if err := i.checkRange(off, p); err != nil {
 		return err
 	}
-	n := i.handle.inode
-	ctx = n.fs.onThisNode(ctx)
-	room, err := n.reserveRange(ctx, off, int64(len(p)))
+	ctx = i.handle.inode.fs.onThisNode(ctx)
+	return i.withRoom(ctx, func() error { return i.write(ctx, p, off) })
+}
+
+func (i *Image) write(ctx context.Context, p []byte, off int64) error {
+	i.space.mu.Lock()
+	defer i.space.mu.Unlock()
+	room, err := i.admitLocked(ctx, p, off)
 	if err != nil {
 		return err
 	}
 	defer room.release()
 	who, _ := dc.PrincipalOf(ctx)
-	return n.write(ctx, who, i.handle, false, off, p)
+	err = i.handle.inode.write(ctx, who, i.handle, false, off, p)
+	if err == nil && i.space.journal != nil {
+		i.space.journal.Written(p, off)
+	}
+	return err
 }
 
 // Flush makes all earlier writes durable. Publishing does that: each lies below the file's size, so its block is synced
 // before its commit.
 func (i *Image) Flush(ctx context.Context) error {
 	n := i.handle.inode
-	err := n.flush(n.fs.onThisNode(ctx))
+	ctx = n.fs.onThisNode(ctx)
+	err := i.withRoom(ctx, func() error { return n.flush(ctx) })
 	return cmp.Or(i.handle.told(ctx, nil), err, i.checkHeld())
 }
 
@@ -104,7 +116,8 @@ func (i *Image) Discard(ctx context.Context, off, end int64) (next int64, _ erro
 	if empty && v.local.Empty() {
 		return next, nil
 	}
-	return next, i.commit(ctx, file.Commit{Pieces: []file.Piece{{Off: off, Len: next - off}}})
+	hole := file.Commit{Pieces: []file.Piece{{Off: off, Len: next - off}}}
+	return next, i.withRoom(n.fs.onThisNode(ctx), func() error { return i.commit(ctx, hole) })
 }
 
 // Grow makes the image at least that large.

@@ -33,6 +33,8 @@ type Device struct {
 	who   atomic.Pointer[dc.Principal]
 	image func() (Image, error) // opens it at the first call
 
+	mounting atomic.Bool // its writes are those of the check and the mount, which must work on a full cluster
+
 	life    context.Context // its cause is the failure
 	end     context.CancelCauseFunc
 	failing sync.Once
@@ -104,6 +106,9 @@ func (d *Device) persist(call func(context.Context) error) error {
 	backoff := retry.Backoff{First: 10 * time.Millisecond, Max: time.Second}
 	for began := time.Now(); d.err() == nil; backoff.Wait(d.life) {
 		ctx, cancel := context.WithTimeout(dc.WithPrincipal(d.life, *d.who.Load()), dc.OpTimeout)
+		if d.mounting.Load() {
+			ctx = file.WithReserve(ctx, file.DeleteReserve)
+		}
 		err := call(ctx)
 		cancel()
 		if err == nil {

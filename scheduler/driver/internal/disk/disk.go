@@ -102,6 +102,8 @@ func (d *Disk) mount(r Request) (err error) {
 			return err
 		}
 	}
+	d.device.mounting.Store(true)
+	defer d.device.mounting.Store(false)
 	reply, err := d.ask(context.Background(), mounter.Mount)
 	d.note = reply.Note
 	return err
@@ -221,8 +223,8 @@ func (d *Disk) actAsStayerLocked() {
 }
 
 func (d *Disk) describe(err error) error {
-	if errors.Is(err, dc.OverQuota) { // even a mount, or deleting a file, may need room
-		return fmt.Errorf("disk %s: raise its quota: %w", d.source, err)
+	if errors.Is(err, dc.OverQuota) {
+		return fmt.Errorf("disk %s: delete files in it, or raise its quota: %w", d.source, err)
 	}
 	return fmt.Errorf("disk %s: %w", d.source, err)
 }
