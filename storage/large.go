@@ -90,7 +90,15 @@ func (c *Config) roomForTables(db *badger.DB, tables int64) error {
 	if err := c.MakeRoom(); err != nil || db == nil {
 		return err
 	}
-	if opt := db.Opts(); opt.BaseTableSize > tableBytesMax && c.freeBytes(opt.Dir) < tables*opt.BaseTableSize {
+	opt := db.Opts()
+	needed := tables * opt.BaseTableSize
+	if opt.BaseTableSize <= tableBytesMax {
+		return nil
+	}
+	if free := c.freeBytes(opt.Dir); free < needed && c.Release != nil && free+c.ReleasableBytes() >= needed {
+		c.Release(needed)
+	}
+	if c.freeBytes(opt.Dir) < needed {
 		return fmt.Errorf("%s: cannot write tables of %d MiB: %w", opt.Dir, opt.BaseTableSize/dc.MiB, syscall.ENOSPC)
 	}
 	return nil

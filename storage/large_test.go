@@ -110,6 +110,9 @@ func TestAShardThatBecomesLargeGrowsAndStaysOpen(t *testing.T) {
 	if err := tight.roomForTables(s.gen.db, forcedMergeTables); !errors.Is(err, syscall.ENOSPC) {
 		t.Errorf("large tables on a nearly full disk: %v", err)
 	}
+	tight.ReleasableBytes = func() int64 { return 64 * dc.MiB }
+	tight.Release = func(bytes int64) { tight.hooks.freeBytes = func() int64 { return bytes } }
+	must(t, tight.roomForTables(s.gen.db, forcedMergeTables))
 	free.Store(256 * dc.MiB)
 	expectTables(tableBytesMax)
 	free.Store(100 * dc.GiB)
