@@ -77,7 +77,7 @@ func newDevice(dir string) *device {
 
 // open opens the store, or creates it if that is allowed and the disk has none.
 func (d *device) open(cfg Config, owner string, create bool) error {
-	cfg.Dir, cfg.Fatal = filepath.Join(d.dir, storeName), d.lose
+	cfg.Dir, cfg.Fatal, cfg.further = filepath.Join(d.dir, storeName), d.lose, true
 	path := filepath.Join(cfg.Dir, ownerName)
 	switch found, err := os.ReadFile(path); {
 	case errors.Is(err, os.ErrNotExist) && create:

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/srv/dc"
 	"missingos/srv/dc/fsync"
 )
 
@@ -36,7 +37,9 @@ func (s *Store) load() error {
 	if err := s.loadCheckpoint(); err != nil {
 		return err
 	}
-	if err := s.countBoot(); err != nil {
+	if err := s.countBoot(); diskKind(err) == dc.NoSpace && s.cfg.further && s.boot > 1 {
+		s.boot-- // a full disk must open, so that blocks can be read and deleted; this continues the last opening
+	} else if err != nil {
 		return err
 	}
 	if s.journal.offset > 0 {

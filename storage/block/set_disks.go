@@ -68,6 +68,9 @@ type DiskStatus struct {
 	Problem error // why it does not work, or why its drain does not get on
 	Size    int64 // of the filesystem
 	Stats
+
+	LimitBytes         int64  // Config.MaxBytes
+	Inodes, FreeInodes uint64 // of the filesystem; 0 if it has no fixed number
 }
 
 // Disks describes all disks, beginning with the node's own. It waits for no other.
@@ -78,7 +81,8 @@ func (s *Set) Disks() (all []DiskStatus) {
 		if d := k.working(); d != nil {
 			st.Stats = d.stats()
 			d.store.mu.Lock()
-			st.Size = d.store.size
+			st.Size, st.LimitBytes = d.store.size, s.cfg.MaxBytes
+			st.Inodes, st.FreeInodes = d.store.inodes, d.store.freeInodes
 			d.store.mu.Unlock()
 		}
 		all = append(all, st)

@@ -47,6 +47,8 @@ type Config struct {
 	Fatal func(error)
 	Log   *slog.Logger
 
+	further bool // the store is not in the node's directory, and gives out no ids
+
 	fdatasync func(fd int) error   // of segments; tests watch it
 	fsync     func(*os.File) error // of the index files and the directory
 	maxOpen   int                  // replaces maxOpenSegments
@@ -108,6 +110,8 @@ type Store struct {
 	size     int64 // of the disk
 	free     int64 // of the disk, as of freeAt
 	freeAt   time.Time
+
+	inodes, freeInodes uint64 // of the disk; under mu
 
 	// These are under mu too.
 	changes      []entry   // since the last checkpoint
@@ -365,7 +369,7 @@ func (s *Store) measure() {
 	size := int64(st.Blocks) * st.Bsize
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.size, s.freeAt = size, time.Now()
+	s.size, s.inodes, s.freeInodes, s.freeAt = size, st.Files, min(st.Ffree, st.Files), time.Now()
 	s.free = int64(st.Bavail)*st.Bsize + cached - cmp.Or(s.cfg.ReserveBytes, reserve.OfStore(size))
 }
 
