@@ -2,7 +2,8 @@ package data
 
 import (
 	"context"
-	"slices"
+	"strconv"
+	"strings"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -17,6 +18,9 @@ const (
 	maxSharedPage = 16_384
 	// allParts is the sum of all parts of something, less what rounding can lose.
 	allParts = 1 - 1e-9
+	// openPrefix and a number are the key by which a page names a file that it has left out because it is open. That has
+	// no part of anything, so leaders before 0.15 ignore it.
+	openPrefix = "open inode "
 )
 
 // Reclaimable tells another group's leader what deleting a page of a tree would free.
@@ -49,7 +53,12 @@ func (c *collector) reclaimable(ctx context.Context, stops []*dcpb.DataStop) (*d
 		return nil, err
 	}
 	shared := map[string]*dcpb.DataSharedSpace{}
-	for _, ino := range slices.DeleteFunc(files, c.s.openFiles(c.r.Group()).isOpen) {
+	for _, ino := range files {
+		if c.s.openFiles(c.r.Group()).isOpen(ino) {
+			key := strconv.AppendUint([]byte(openPrefix), uint64(ino), 10)
+			out.Shared = append(out.Shared, &dcpb.DataSharedSpace{Key: key})
+			continue
+		}
 		review := &data.Review{}
 		if len(list.All) > 0 {
 			if review, err = c.place(ctx, data.Kept{Ino: ino}, list); err != nil {
@@ -90,4 +99,14 @@ func addReference(shared map[string]*dcpb.DataSharedSpace, ref data.Reference) (
 	}
 	delete(shared, ref.Key)
 	return ref.Bytes
+}
+
+// openFileOf returns the open file that m names, if it is of that kind.
+func openFileOf(m *dcpb.DataSharedSpace) (ino uint64, ok bool) {
+	number, ok := strings.CutPrefix(string(m.Key), openPrefix)
+	if !ok {
+		return 0, false
+	}
+	ino, err := strconv.ParseUint(number, 10, 64)
+	return ino, err == nil
 }

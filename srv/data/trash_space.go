@@ -23,6 +23,7 @@ const (
 	maxRoundBytes   = 16 << 30
 	stopsAtOnce     = file.TallyPage / 2
 	maxSharedRound  = 1 << 18 // blocks and inodes with other references that one round keeps track of
+	maxOpenRound    = 256     // open files that it does
 	// roundRest is how long deleted files take to become free space: they rest, are purged, and lose their blocks.
 	roundRest    = orphanRest + 2*sweepEvery
 	longestRound = time.Minute // after which deletions that are still under way hold up no further round
@@ -39,6 +40,7 @@ type trashRound struct {
 	// Until the next look at all entries, only those are weighed that are newer than spared.
 	spared      *command.DataExpire
 	sparedUntil time.Time
+	open        map[uint64]bool // files among those that were open; closing one brings that look forward
 
 	lastName int64                        // when it may last have removed a name, in Unix nanoseconds
 	garbage  map[dc.NodeID][]file.BlockID // the first blocks to be deleted after its purge; nil before that
@@ -61,8 +63,10 @@ func (k *trashKeeper) makeRoom(ctx context.Context) error {
 		size = min(4*k.round.bytes, maxRoundBytes)
 	}
 	var after *command.DataExpire
-	if began.Before(k.round.sparedUntil) {
+	if began.Before(k.round.sparedUntil) && !k.anyClosed(ctx) {
 		after = k.round.spared
+	} else {
+		k.round.open = map[uint64]bool{}
 	}
 	entries, last, err := k.oldestOfSize(ctx, after, size)
 	if len(entries) == 0 {
@@ -82,6 +86,19 @@ func (k *trashKeeper) makeRoom(ctx context.Context) error {
 	state.emptied.Store(time.Now().UnixNano())
 	k.round = trashRound{bytes: size, lastName: state.emptied.Load()}
 	return err
+}
+
+// anyClosed tells whether a file that was spared because it was open no longer is.
+func (k *trashKeeper) anyClosed(ctx context.Context) bool {
+	local, plan := k.s.newCollector(k.r, &unreviewed{}), &roomPlan{}
+	isOpen := func(m *dcpb.DataSharedSpace) bool { _, ok := openFileOf(m); return ok }
+	for ino := range k.round.open {
+		page, err := k.reclaimable(ctx, local, plan, []*dcpb.DataStop{{Ino: ino, Leaf: true}})
+		if err == nil && !slices.ContainsFunc(page.Shared, isOpen) {
+			return true
+		}
+	}
+	return false
 }
 
 // awaitsRound tells whether what the last round has deleted may yet become free space.
@@ -136,7 +153,7 @@ func (k *trashKeeper) oldestOfSize(
 	plan := &roomPlan{left: sizeBytes, chosen: map[*command.DataExpire]bool{}, shared: map[string]*sharedSpace{}}
 	local := k.s.newCollector(k.r, &unreviewed{})
 	needed := func() bool { return plan.left > 0 && ctx.Err() == nil }
-	last = after
+	last, plan.open = after, k.round.open
 	for more := true; more && needed(); {
 		var entries oldestEntries
 		err = cmp.Or(err, k.r.Local(func(rd storage.Reader) error {
@@ -159,6 +176,7 @@ type roomPlan struct {
 	left   int64 // bytes that are still to be freed
 	chosen map[*command.DataExpire]bool
 	shared map[string]*sharedSpace
+	open   map[uint64]bool      // see trashRound
 	silent [file.MaxGroups]bool // groups that are not asked again
 }
 
@@ -173,6 +191,12 @@ func (p *roomPlan) add(entry *command.DataExpire, page *dcpb.DataReclaimableRepl
 		p.left, p.chosen[entry] = p.left-page.Bytes, true
 	}
 	for _, m := range page.Shared {
+		if ino, ok := openFileOf(m); ok {
+			if len(p.open) < maxOpenRound {
+				p.open[ino] = true
+			}
+			continue
+		}
 		space := cmp.Or(p.shared[string(m.Key)], &sharedSpace{})
 		space.part, space.entries = space.part+m.Part, append(space.entries, entry)
 		if space.part < allParts {
