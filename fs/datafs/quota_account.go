@@ -50,6 +50,9 @@ type quotaAccount struct {
 	read, used time.Time
 	spent      file.Amount // reserved, and not known to be included in usage
 	active     file.Amount // the part of spent whose calls have not returned
+	alerting   bool        // FillingQuotas reports it, so it is kept
+
+	watch quotaWatch // belongs to FillingQuotas
 }
 
 func (q *quotaAccounts) note(a file.Attr) {
@@ -64,7 +67,7 @@ func (f *FS) account(dir file.Ino) *quotaAccount {
 	defer q.mu.Unlock()
 	if now.Sub(q.tidied) > accountIdle {
 		maps.DeleteFunc(q.byDir, func(_ file.Ino, a *quotaAccount) bool {
-			return now.Sub(a.used) > accountIdle && a.active == file.Amount{}
+			return now.Sub(a.used) > accountIdle && a.active == file.Amount{} && !a.alerting
 		})
 		q.tidied = now
 	}

@@ -86,7 +86,8 @@ func showsSeries(v tree.Viewer, node string, label func(name string) string) boo
 		return name == "" || v.Reads(dir+name) && (err != nil || v.Reads(unescaped))
 	}
 	return shows(v, node, "") && reads("kv/", label("table")) && reads("topics/", label("topic")) &&
-		reads("topics/"+label("topic")+"/groups/", label("consumer_group"))
+		reads("topics/"+label("topic")+"/groups/", label("consumer_group")) &&
+		showsAlert(v, label("alert"), label("subject"))
 }
 
 func showsMetric(v tree.Viewer, node string, m *dto.Metric) bool {

@@ -1,6 +1,7 @@
 package metrics
 
 import (
+	"slices"
 	"time"
 
 	"missingos/srv/dc"
@@ -17,6 +18,7 @@ import (
 type content struct {
 	kind     string // of the descriptors that the figures' ids refer to
 	figures  []figure
+	quotas   []quota
 	jobs     []*work.Job
 	problems []jobProblem
 }
@@ -43,6 +45,12 @@ func (c *content) add(f *family, id, value uint64, labels ...string) {
 	c.figures = append(c.figures, figure{f, id, float64(value), labels})
 }
 
+func (c *content) addQuota(q quota) {
+	if q.limitBytes > 0 {
+		c.quotas = append(c.quotas, q)
+	}
+}
+
 func readTables(r storage.Reader, limit int, _ time.Time) content {
 	c := content{kind: "table"}
 	for id, t := range kv.Tables(r, 0) {
@@ -52,6 +60,11 @@ func readTables(r storage.Reader, limit int, _ time.Time) content {
 		if !t.Dropped && !t.Safeguards.InTrash() {
 			c.add(tableRows, id, t.Rows)
 			c.add(tableBytes, id, t.Bytes)
+			q := quota{id: id, limitBytes: t.Safeguards.GetQuotaBytes(), ownBytes: t.Bytes}
+			if t.Home != 0 || len(t.Members) > 0 {
+				q.groups = []uint64{t.Home}
+			}
+			c.addQuota(q)
 		}
 	}
 	return c
@@ -60,14 +73,21 @@ func readTables(r storage.Reader, limit int, _ time.Time) content {
 func readTopics(r storage.Reader, limit int, _ time.Time) content {
 	c := content{kind: "topic"}
 	for _, id := range topic.Used(r) {
-		if _, err := topic.State(r, id); err != nil || len(c.figures) > limit {
+		st, err := topic.State(r, id)
+		if err != nil || len(c.figures) > limit {
 			continue
 		}
 		partitions := topic.Partitions(r, id)
 		var messages, bytes, published uint64
+		q := quota{id: id, limitBytes: st.Settings.GetSafeguards().GetQuotaBytes(), ownBytes: st.DelayedBytes}
 		for _, p := range partitions {
 			messages, bytes, published = messages+p.Messages(), bytes+p.StoredBytes(), published+p.Next()
+			q.ownBytes += max(p.Clean.Bytes()+p.Head.Bytes(), p.StoredBytes()) // as topic.UsedBytes
 		}
+		if groups := slices.Compact(slices.Sorted(slices.Values(st.Settings.GetGroups()))); len(groups) > 1 {
+			q.groups = groups
+		}
+		c.addQuota(q)
 		c.add(topicMessages, id, messages)
 		c.add(topicBytes, id, bytes)
 		c.add(topicAppended, id, published)

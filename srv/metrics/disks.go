@@ -19,7 +19,9 @@ func (ob *observer) disks(o *observation) {
 	if ob.cfg.Disks == nil || ob.env.Worker {
 		return
 	}
-	for i, d := range ob.cfg.Disks() {
+	disks := ob.cfg.Disks()
+	ob.checkStores(o, disks)
+	for i, d := range disks {
 		dir := labelValue(d.Dir)
 		subject := ob.env.Name + ":" + dir
 		if d.State.Working() {
@@ -35,6 +37,11 @@ func (ob *observer) disks(o *observation) {
 				ob.raise(o, 0, alert(Warning, "disk-filling", subject,
 					fmt.Sprintf("it has room for %d MiB of blocks", d.Free/dc.MiB), "delete files, or add a disk"))
 			}
+			if isFilling(d.Inodes-d.FreeInodes, d.Inodes) {
+				ob.raise(o, 0, alert(Warning, "inodes-filling", subject,
+					fmt.Sprintf("%d of its filesystem's %d inodes are free", d.FreeInodes, d.Inodes),
+					"delete files on that filesystem, or enlarge it"))
+			}
 			continue
 		}
 		o.add(storeFailed, 1, dir)
@@ -44,5 +51,28 @@ func (ob *observer) disks(o *observation) {
 		}
 		ob.raise(o, 0, alert(Critical, "disk-failed", subject, problem,
 			"check the disk and its mount; to replace it, run `dcctl disk rm` and `dcctl disk add` on "+ob.env.Name))
+	}
+}
+
+// checkStores checks the room for blocks on all disks together. That ends before the node is full.
+func (ob *observer) checkStores(o *observation, disks []block.DiskStatus) {
+	var taking int
+	var mostFree, used, limit int64
+	for _, d := range disks {
+		if d.State == block.DiskOK {
+			taking, mostFree, used, limit = taking+1, max(mostFree, d.Free), used+d.Bytes, limit+d.LimitBytes
+		}
+	}
+	problem, action := fmt.Sprintf("blocks take %d MiB", used/dc.MiB), "delete files, or add a disk or a node"
+	if limit > 0 {
+		problem = fmt.Sprintf("blocks take %d of the %d MiB that --store-size allows", used/dc.MiB, limit/dc.MiB)
+		action = "delete files, raise `dcd run --store-size`, or add a disk or a node"
+	}
+	switch {
+	case taking == 0 || ob.env.Disk().Shortage != "": // those have alerts of their own
+	case mostFree <= dc.MaxBlockBytes:
+		ob.raise(o, 0, alert(Critical, "store-full", ob.env.Name, problem+", and there is no space for more", action))
+	case isFilling(used, limit):
+		ob.raise(o, 0, alert(Warning, "store-filling", ob.env.Name, problem, action))
 	}
 }

@@ -22,6 +22,7 @@ type groupState struct {
 	restUntil time.Time
 
 	content
+	surveys   map[uint64]survey   // by table or topic
 	blocks    *dcpb.DataCareReply // of a data group
 	members   []tree.Member       // of the meta group
 	tolerance *dcpb.Tolerance     // of the meta group

@@ -106,6 +106,7 @@ func (ob *observer) observe(ctx context.Context) *observation {
 	ob.volumes(o)
 	ob.tasks.observe(o, ob.cfg.Tasks(), last.dropped)
 	ob.replicas(ctx, o)
+	ob.checkQuotas(ctx, o)
 	ob.checkNode(o)
 	ob.checkLimits(o, last)
 	ob.checkIngress(o, last)

@@ -58,7 +58,8 @@ func (v *server) Alerts(ctx context.Context, req *dcpb.MetricsAlertsRequest) (*d
 		_, _ = v.s.observe(ctx)
 		last = v.s.observed.Load()
 	}
-	reply := &dcpb.MetricsAlertsReply{Alerts: v.s.alertsOf(last)}
+	hidden := func(a *dcpb.MetricsAlert) bool { return !showsAlert(viewer, a.Name, a.Subject) }
+	reply := &dcpb.MetricsAlertsReply{Alerts: slices.DeleteFunc(slices.Clone(v.s.alertsOf(last)), hidden)}
 	if req.BuiltInOnly {
 		reply.Pending = last.pending
 	}

@@ -34,6 +34,8 @@ type Config struct {
 	Disks func() []block.DiskStatus
 	// Volumes reports the disks of tasks that are mounted on this node. It is optional.
 	Volumes func(report func(source string, sizeBytes, usedBytes int64))
+	// Quotas adds to what the replicas of this node say of quotas.
+	Quotas QuotaSources
 	// Files is /dc/data, where sealed blocks are copied to.
 	Files segment.Files
 	// RuleStore is /dc/data on a full member, for rule files and receivers. Without it there are none.

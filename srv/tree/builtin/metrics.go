@@ -15,6 +15,9 @@ func (b *set) metricsTree() tree.Tree {
 		service, err := metrics.New(metrics.Config{
 			Settings: b.settings.Metrics, Env: env, Files: b.stash, Tasks: b.measuredTasks, Disks: b.store.Disks,
 			RuleStore: b.files, Volumes: b.tasks.MeasureDisks,
+			Quotas: metrics.QuotaSources{
+				Dirs: b.dataFS.FillingQuotas, Table: b.tables.BytesByGroup, Topic: b.topics.StatIn,
+			},
 		})
 		if err != nil {
 			return tree.Parts{}, err
