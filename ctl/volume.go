@@ -2,12 +2,14 @@ package ctl
 
 import (
 	"context"
+	"fmt"
 	"net/url"
 	"os"
 	"path"
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 )
 
 func volumeCommands() []*Command {
@@ -17,6 +19,8 @@ func volumeCommands() []*Command {
 			Long: "A volume is held or free. For a free one, the job, task and node are those of its last holder. " +
 				"A local one can also be removing, until its node has deleted it, or lost, if its node was removed. " +
 				"A disk also has its size, the space that its image uses, and whether full members trust it. " +
+				"If the listed disks can together take more than /dc/data has free, standard error says by how much " +
+				"they are overcommitted. With --json, each disk has that total in bytes. " +
 				"Root sees all volumes, and other users those of their own jobs.\n" +
 				"With plain tools: cat /dc/jobs/.dc/volumes /dc/jobs/.dc/disks",
 			Example: "dcctl volume ls",
@@ -47,14 +51,42 @@ func listVolumes(ctx context.Context, env *Env, _ any, args []string) error {
 	if env.JSON || writesToTerminal(env.Stdout) { // scripts count the columns
 		env.addVolumeOwners(ctx, t)
 	}
-	if err := env.addDiskSizes(t); err != nil {
+	room, err := env.addDiskSizes(t)
+	if err != nil {
 		return err
 	}
-	return t.print(env.Stdout, env.JSON)
+	if err = t.print(env.Stdout, env.JSON); err == nil && !env.JSON && room.overcommitted() > 0 {
+		fmt.Fprintf(env.Stderr, "dcctl: these disks are overcommitted by %s: they can take %s more, and %s are free\n",
+			sizeText(float64(room.overcommitted())), sizeText(float64(room.unwritten)), sizeText(float64(room.free)))
+	}
+	return err
+}
+
+// diskRoom compares what some disks can still take with what /dc/data has, in bytes.
+type diskRoom struct {
+	unwritten, free int64
+	known           bool
+}
+
+func (r diskRoom) overcommitted() int64 { return max(r.unwritten-r.free, 0) }
+
+// measureDiskRoom returns the zero value if the caller cannot see /dc/data.
+func (e *Env) measureDiskRoom(disks *table) (r diskRoom) {
+	var st syscall.Statfs_t
+	if dir, err := e.inTree("data"); err != nil || syscall.Statfs(dir, &st) != nil {
+		return r
+	}
+	r.free, r.known = int64(st.Bavail)*st.Bsize, true
+	for _, row := range disks.rows {
+		size, _ := strconv.ParseInt(disks.cell(row, "size"), 10, 64) // 0 if the image is missing
+		used, _ := strconv.ParseInt(disks.cell(row, "used"), 10, 64)
+		r.unwritten += max(size-used, 0)
+	}
+	return r
 }
 
 // addDiskSizes puts the disks first, and appends cells to their rows only, so that the other rows keep their form.
-func (e *Env) addDiskSizes(t *table) error {
+func (e *Env) addDiskSizes(t *table) (room diskRoom, _ error) {
 	var disks, others [][]string
 	for _, row := range t.rows {
 		if t.cell(row, "type") == "disk" {
@@ -64,12 +96,13 @@ func (e *Env) addDiskSizes(t *table) error {
 		}
 	}
 	if len(disks) == 0 {
-		return nil
+		return room, nil
 	}
 	details, err := e.readTable("jobs/.dc/disks")
 	if err != nil {
-		return err
+		return room, err
 	}
+	room = e.measureDiskRoom(details)
 	byPath := map[string][][]string{} // several, if directories were renamed
 	for _, row := range details.rows {
 		name := details.cell(row, "volume")
@@ -85,8 +118,15 @@ func (e *Env) addDiskSizes(t *table) error {
 		}
 		disks[i] = append(row, cells...)
 	}
-	t.columns, t.rows = append(t.columns, "size", "used", "trusted"), append(disks, others...)
-	return nil
+	t.columns = append(t.columns, "size", "used", "trusted")
+	if e.JSON && room.known {
+		t.columns = append(t.columns, "overcommitted")
+		for i := range disks {
+			disks[i] = append(disks[i], fmt.Sprint(room.overcommitted()))
+		}
+	}
+	t.rows = append(disks, others...)
+	return room, nil
 }
 
 func (e *Env) diskSizeCell(bytes string) string {
