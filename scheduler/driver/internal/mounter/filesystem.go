@@ -98,7 +98,7 @@ func (fs *filesystem) openVolume(owner *Owner, users []int) (int, error) {
 }
 
 func (fs *filesystem) grow() error {
-	if short, err := fs.isShort(); err != nil || !short {
+	if s, err := fs.shape(); err != nil || !s.isShort() {
 		return err
 	}
 	if !mayGrowMounted() {
@@ -130,7 +130,10 @@ func (fs *filesystem) measure() (Usage, error) {
 	var st unix.Statfs_t
 	err := cmp.Or(unix.Fstatfs(int(fs.top.Fd()), &st), fs.damage())
 	used := int64(st.Blocks-st.Bfree) * blockBytes
-	return Usage{SizeBytes: used + int64(st.Bavail)*blockBytes, UsedBytes: used}, err
+	return Usage{
+		SizeBytes: used + int64(st.Bavail)*blockBytes, UsedBytes: used,
+		Inodes: int64(st.Files), UsedInodes: int64(st.Files - st.Ffree),
+	}, err
 }
 
 // unmount leaves the image clean. It makes the file system read-only, which does that at once even if the kernel has

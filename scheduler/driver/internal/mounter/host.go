@@ -16,7 +16,7 @@ const LoopControl = "/dev/loop-control"
 
 // Lack tells why root cannot have disks on this machine, as "fault; advice". It is empty if root can.
 func Lack() string {
-	for _, name := range []string{"mke2fs", "e2fsck", "resize2fs"} {
+	for _, name := range []string{"mke2fs", "e2fsck", "resize2fs", "tune2fs"} {
 		if _, err := FindProgram(name); err != nil {
 			return name + " is missing; install e2fsprogs"
 		}

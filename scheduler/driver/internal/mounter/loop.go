@@ -1,7 +1,6 @@
 package mounter
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
@@ -9,25 +8,21 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
-
-	"missingos/srv/dc"
 )
 
 const (
 	blockBytes = 4096
-	groupBytes = 8 * blockBytes * blockBytes
-	// minGroupBytes is more than the tables of a block group need. ext4 leaves out a last group that cannot hold them.
-	minGroupBytes = 8 * dc.MiB
+	groupBytes = 8 * blockBytes * blockBytes // of the largest block group
 
 	// features are named one by one, so that a disk of a new mke2fs mounts on the oldest supported kernel. With
 	// meta_bg, growing moves no block.
 	features = "none,has_journal,ext_attr,dir_index,filetype,meta_bg,extent,64bit,flex_bg,sparse_super,large_file," +
 		"huge_file,dir_nlink,extra_isize,metadata_csum"
 
-	// A journal takes its whole size in the image, and is read when the disk has lost its node.
-	minJournalMiB, maxJournalMiB = 4, 64
+	// These are bits of e2fsck's exit status. One that has failed can also set checkUncorrected for an intact disk.
+	checkUncorrected, checkFailed = 4, 8
 
-	checkUncorrected = 4 // from this exit status on, e2fsck has left errors or has not finished
+	seeGuide = `see "Repair a volume's disk" in the operations guide`
 )
 
 // A loop is the loop device of the image. Its methods run e2fsprogs on it.
@@ -46,26 +41,34 @@ func (l *loop) format() error {
 	if err != nil {
 		return err
 	}
-	journal := min(max(size/dc.MiB/64, minJournalMiB), maxJournalMiB)
 	err = l.run("mke2fs", "-q", "-F", "-t", "ext4", "-T", "default", "-b", fmt.Sprint(blockBytes), "-I", "256",
-		"-i", "8192", "-m", "0", "-O", features, "-J", fmt.Sprint("size=", journal),
-		"-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard")
+		"-i", "8192", "-m", "0", "-O", features, "-J", fmt.Sprint("size=", journalMiBFor(size)),
+		"-g", fmt.Sprint(groupBytesFor(size)/blockBytes), "-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard")
 	return errors.Join(err, l.device.Sync())
 }
 
 // prepare replays the journal, and checks the whole file system if the kernel has marked it as damaged. If this process
-// may not grow a mounted file system, it also does that now.
+// may not grow a mounted file system, or that needs a larger journal, it also grows it now.
 func (l *loop) prepare() (note string, err error) {
-	if note, err = l.check(); err != nil || mayGrowMounted() {
-		return note, err
-	}
-	if short, err := l.isShort(); err != nil || !short {
-		return note, err
-	}
-	if _, err := l.check("-f"); err != nil {
+	if note, err = l.check(); err != nil {
 		return "", err
 	}
-	return note, l.run("resize2fs", "-f") // -f, or it compares the times of two nodes' clocks
+	s, err := l.shape()
+	if err != nil {
+		return "", err
+	}
+	if s.isShort() && (s.needsJournal() || !mayGrowMounted()) {
+		if _, err := l.check("-f"); err != nil {
+			return "", err
+		}
+		if err := l.run("resize2fs", "-f"); err != nil { // -f, or it compares the times of two nodes' clocks
+			return "", err
+		}
+	}
+	if s.needsJournal() {
+		err = l.replaceJournal(s)
+	}
+	return note, err
 }
 
 func (l *loop) check(options ...string) (note string, _ error) {
@@ -75,25 +78,12 @@ func (l *loop) check(options ...string) (note string, _ error) {
 		return "", err
 	case exit.ExitCode() < checkUncorrected:
 		return "e2fsck has repaired it", nil
+	case exit.ExitCode() >= checkFailed:
+		if _, unreadable := l.shape(); unreadable == nil {
+			return "", fmt.Errorf("this node could not check it, and it may be intact; %s (%v)", seeGuide, err)
+		}
 	}
-	return "", fmt.Errorf("it has damage that is not safe to repair unattended; roll it back, or see "+
-		"\"Repair a volume's disk\" in the operations guide (%v)", err)
-}
-
-// isShort tells whether the file system could be larger in its image.
-func (l *loop) isShort() (bool, error) {
-	const superblockAt, blocksLowAt, blocksHighAt = 1024, 0x4, 0x150
-	super := make([]byte, 1024)
-	if _, err := l.device.ReadAt(super, superblockAt); err != nil {
-		return false, err
-	}
-	field := func(at int) int64 { return int64(binary.LittleEndian.Uint32(super[at:])) }
-	has := (field(blocksHighAt)<<32 | field(blocksLowAt)) * blockBytes
-	size, err := l.imageBytes()
-	if size%groupBytes < minGroupBytes {
-		size -= size % groupBytes
-	}
-	return size-has >= blockBytes, err
+	return "", fmt.Errorf("it has damage that is not safe to repair unattended; roll it back, or %s (%v)", seeGuide, err)
 }
 
 func mayGrowMounted() bool {

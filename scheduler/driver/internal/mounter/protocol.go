@@ -59,4 +59,7 @@ type Reply struct {
 }
 
 // Usage is what df(1) says. SizeBytes is what is used and what is available.
-type Usage struct{ SizeBytes, UsedBytes int64 }
+type Usage struct {
+	SizeBytes, UsedBytes int64
+	Inodes, UsedInodes   int64 // 0 from a mounter of release 0.14
+}
