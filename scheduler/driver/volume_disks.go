@@ -101,11 +101,16 @@ func (d *Driver) WhyNoDisks() string {
 
 // MeasureDisks calls report for each disk that is mounted. A nil Driver has none.
 func (d *Driver) MeasureDisks(report func(source string, sizeBytes, usedBytes int64)) {
+	d.MeasureDiskUse(func(source string, sizeBytes, usedBytes, _, _ int64) { report(source, sizeBytes, usedBytes) })
+}
+
+// MeasureDiskUse is [Driver.MeasureDisks] with the numbers of inodes, which are 0 if they are not known.
+func (d *Driver) MeasureDiskUse(report func(source string, sizeBytes, usedBytes, inodes, usedInodes int64)) {
 	if d == nil {
 		return
 	}
 	for source, u := range d.disks.Measure() {
-		report(source, u.SizeBytes, u.UsedBytes)
+		report(source, u.SizeBytes, u.UsedBytes, u.Inodes, u.UsedInodes)
 	}
 }
 

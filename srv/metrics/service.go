@@ -34,6 +34,8 @@ type Config struct {
 	Disks func() []block.DiskStatus
 	// Volumes reports the disks of tasks that are mounted on this node. It is optional.
 	Volumes func(report func(source string, sizeBytes, usedBytes int64))
+	// VolumeUse replaces Volumes, and adds the numbers of inodes, which are 0 if they are not known.
+	VolumeUse func(report func(source string, sizeBytes, usedBytes, inodes, usedInodes int64))
 	// Quotas adds to what the replicas of this node say of quotas.
 	Quotas QuotaSources
 	// Files is /dc/data, where sealed blocks are copied to.

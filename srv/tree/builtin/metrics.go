@@ -14,7 +14,7 @@ func (b *set) metricsTree() tree.Tree {
 	return tree.Tree{Name: "metrics", Open: func(env *tree.Env) (tree.Parts, error) {
 		service, err := metrics.New(metrics.Config{
 			Settings: b.settings.Metrics, Env: env, Files: b.stash, Tasks: b.measuredTasks, Disks: b.store.Disks,
-			RuleStore: b.files, Volumes: b.tasks.MeasureDisks,
+			RuleStore: b.files, VolumeUse: b.tasks.MeasureDiskUse,
 			Quotas: metrics.QuotaSources{
 				Dirs: b.dataFS.FillingQuotas, Table: b.tables.BytesByGroup, Topic: b.topics.StatIn,
 			},
