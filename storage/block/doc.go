@@ -18,8 +18,8 @@
 // A [Set] joins the store in the node's directory with those on further disks, and outlives the loss of any of those.
 // See docs/design/blocks.md#several-disks.
 //
-// Lock order: checkpointMu before syncMu; those, growMu or a decoded's mu before mu or the file cache's mu; markMu
-// alone. No I/O is done under mu or the file cache's mu, and no pass over the index.
+// Lock order: checkpointMu before syncMu; those, growMu, extentMu or a decoded's mu before mu or the file cache's mu;
+// markMu alone. No I/O is done under mu or the file cache's mu, and no pass over the index.
 //
 // It does not know files, replicas, or who may read what; which blocks are garbage it is told.
 package block

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"slices"
+	"sort"
 
 	"golang.org/x/sys/unix"
 )
@@ -18,11 +19,16 @@ const gapBatch = 64
 // the journal. Once INDEX no longer lists the record and has taken its place in, nobody looks there again.
 type gap struct{ segment, from, to uint32 }
 
+func (g gap) offsets() (from, to int64) { return int64(g.from) * align, int64(g.to) * align }
+
 // unfreed is the work that a new INDEX leaves: first its content, and then the gaps that were found in that.
 type unfreed struct {
 	index *index
 	ends  segmentEnds
-	gaps  []gap
+	gaps  []gap // those of a segment are together
+
+	segment *segment // whose turn it is
+	filled  []gap    // its gaps that have yet to be punched
 }
 
 // freeGaps gives some gaps back to the filesystem, and tells whether more are left.
@@ -33,19 +39,52 @@ func (s *Store) freeGaps() bool {
 	if u.index != nil {
 		*u = unfreed{gaps: findGaps(u.index, u.ends)}
 	}
-	for range gapBatch {
-		if len(u.gaps) == 0 || s.failure() != nil {
-			*u = unfreed{}
-			return false
-		}
-		if err := s.freeGap(u.gaps[0]); err != nil && !errors.Is(err, os.ErrClosed) {
+	if len(u.gaps)+len(u.filled) == 0 || s.failure() != nil {
+		*u = unfreed{}
+		return false
+	}
+	if len(u.filled) == 0 {
+		s.findFilledGaps(u)
+	}
+	for range min(gapBatch, len(u.filled)) {
+		g := u.filled[0]
+		from, to := g.offsets()
+		if err := u.segment.f.punch(from, to-from); err != nil && !errors.Is(err, os.ErrClosed) {
 			s.cfg.Log.Warn("cannot free the space of deleted blocks", "dir", s.cfg.Dir, "err", err)
 			*u = unfreed{} // the next INDEX has the same gaps
 			return false
 		}
-		u.gaps = u.gaps[1:]
+		u.filled, u.segment.punched = u.filled[1:], append(u.segment.punched, g)
 	}
 	return true
+}
+
+// findFilledGaps goes on to the next segment, and seeks in all its gaps before any is punched: ZFS syncs its pool for
+// each seek in a changed file. A gap is not punched twice, although one within a record of ZFS never becomes a hole.
+func (s *Store) findFilledGaps(u *unfreed) {
+	number := u.gaps[0].segment
+	count := sort.Search(len(u.gaps), func(i int) bool { return u.gaps[i].segment != number })
+	s.mu.Lock()
+	seg, gaps := s.segments[number], u.gaps[:count]
+	s.mu.Unlock()
+	u.segment, u.gaps = seg, u.gaps[count:]
+	if seg == nil {
+		return
+	}
+	punched := make(map[gap]bool, len(seg.punched))
+	for _, g := range seg.punched {
+		punched[g] = true
+	}
+	seg.punched = nil
+	for _, g := range gaps {
+		switch from, to := g.offsets(); {
+		case seg.f.nextData(from, to) == to:
+		case punched[g]:
+			seg.punched = append(seg.punched, g)
+		default:
+			u.filled = append(u.filled, g)
+		}
+	}
 }
 
 // findGaps leaves out the end of the highest segment. An older release that cannot read INDEX would cut a hole there
@@ -71,17 +110,6 @@ func findGaps(x *index, ends segmentEnds) (gaps []gap) {
 		}
 	}
 	return gaps
-}
-
-func (s *Store) freeGap(g gap) error {
-	s.mu.Lock()
-	seg := s.segments[g.segment]
-	s.mu.Unlock()
-	from, to := int64(g.from)*align, int64(g.to)*align
-	if seg == nil || seg.f.nextData(from, to) == to {
-		return nil
-	}
-	return seg.f.punch(from, to-from)
 }
 
 // nextData returns the first page in a range that may be no hole, or the end of the range.

@@ -18,10 +18,9 @@ import (
 )
 
 const (
-	maxBlock      = dc.MaxBlockBytes
-	syncEvery     = time.Second
-	writeBackFrom = 256 * dc.KiB
-	spaceFresh    = 100 * time.Millisecond
+	maxBlock   = dc.MaxBlockBytes
+	syncEvery  = time.Second
+	spaceFresh = 100 * time.Millisecond
 )
 
 // Config says where and how a store keeps blocks.
@@ -82,6 +81,9 @@ type Store struct {
 
 	decoded [maxDecoded]decoded
 
+	onBtrfs  bool
+	extentMu sync.Mutex // held there while a record is written
+
 	markMu sync.Mutex
 	marked atomic.Bool // the identity says that records may be compressed
 	// finalized is under markMu. See RefuseOlder.
@@ -137,6 +139,7 @@ type segment struct {
 	blocks  int            // in the index
 	writing map[int64]bool // offsets of records being written
 	dirty   bool
+	punched []gap // that may still look like data; under checkpointMu
 }
 
 // Open opens or makes the store in cfg.Dir and starts its background sync. It reads what was written since the last
@@ -174,7 +177,7 @@ func Open(cfg Config) (*Store, error) {
 		return nil, dc.Wrap(err, "block.open", cfg.Dir)
 	}
 	s := &Store{
-		cfg: cfg, segments: map[uint32]*segment{},
+		cfg: cfg, segments: map[uint32]*segment{}, onBtrfs: isBtrfs(cfg.Dir),
 		files: fileCache{dir: dir, limit: cmp.Or(cfg.maxOpen, maxOpenSegments), open: map[*segmentFile]bool{}},
 	}
 	if err := s.load(); err != nil {
@@ -255,23 +258,7 @@ func (s *Store) PutBlock(b file.BlockPut) error {
 	if err != nil || seg == nil {
 		return err
 	}
-	return s.settle(op, &h, seg, seg.write(&h, data), replace)
-}
-
-// write writes a record. A large one sets out for the disk at once, which would otherwise rest until the next Sync, and then keep it waiting.
-func (seg *segment) write(h *header, data []byte) error {
-	if _, err := seg.f.WriteAt(data, h.offset+h.dataOffset()); err != nil {
-		return err
-	}
-	if _, err := seg.f.WriteAt(h.encode(), h.offset); err != nil {
-		return err
-	}
-	if len(data) >= writeBackFrom { // this waits for no outcome, so a failure is still there for fdatasync to tell
-		_ = seg.f.control(func(fd int) error {
-			return unix.SyncFileRange(fd, h.offset, h.room(), unix.SYNC_FILE_RANGE_WRITE)
-		})
-	}
-	return nil
+	return s.settle(op, &h, seg, s.write(seg, &h, data), replace)
 }
 
 // reserve finds room for a record and notes that it is being written; no segment means that the block is there already, and is not to be replaced.
