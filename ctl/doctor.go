@@ -195,7 +195,7 @@ func examineAlone(env *Env, reason error) []doctor.Finding {
 		dir = filepath.Dir(dir)
 	}
 	facts := doctor.Machine(dir)
-	facts.Node = "this machine"
+	facts.Node, facts.Filesystems = "this machine", doctor.Filesystems(dir)
 	return append([]doctor.Finding{daemon}, doctor.JudgeMachines([]*doctorpb.Facts{facts})...)
 }
 

@@ -77,7 +77,7 @@ func JudgeMachines(nodes []*doctorpb.Facts) (findings []Finding) {
 		findings = append(findings, faults.or(check.name, check.summary(nodes))...)
 	}
 	return slices.Concat(findings, judgeLimits(nodes), judgeContainment(nodes), judgeVolumes(nodes),
-		judgeFeatures(nodes), judgeIndexing(nodes), judgeWeb(nodes))
+		judgeFilesystems(nodes), judgeFeatures(nodes), judgeIndexing(nodes), judgeWeb(nodes))
 }
 
 // judgeWeb has a finding only if a web listener undercuts mode enforce.

@@ -279,6 +279,7 @@ type Facts struct {
 	KernelGaps         []string               `protobuf:"bytes,22,rep,name=kernel_gaps,json=kernelGaps,proto3" json:"kernel_gaps,omitempty"`                   // the features that its kernel lacks; each is "fault; advice"
 	PortsTried         uint32                 `protobuf:"varint,23,opt,name=ports_tried,json=portsTried,proto3" json:"ports_tried,omitempty"`                  // on how many nodes it has tried a port of tasks
 	PortsBlocked       []*Unreachable         `protobuf:"bytes,24,rep,name=ports_blocked,json=portsBlocked,proto3" json:"ports_blocked,omitempty"`             // those of them that it could not connect to
+	Filesystems        []*Filesystem          `protobuf:"bytes,25,rep,name=filesystems,proto3" json:"filesystems,omitempty"`                                   // of its directory and its further disks; since 0.15
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -481,6 +482,65 @@ func (x *Facts) GetPortsBlocked() []*Unreachable {
 	return nil
 }
 
+func (x *Facts) GetFilesystems() []*Filesystem {
+	if x != nil {
+		return x.Filesystems
+	}
+	return nil
+}
+
+type Filesystem struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Dir           string                 `protobuf:"bytes,1,opt,name=dir,proto3" json:"dir,omitempty"`
+	Type          string                 `protobuf:"bytes,2,opt,name=type,proto3" json:"type,omitempty"` // as mount(8) names it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Filesystem) Reset() {
+	*x = Filesystem{}
+	mi := &file_doctor_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Filesystem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Filesystem) ProtoMessage() {}
+
+func (x *Filesystem) ProtoReflect() protoreflect.Message {
+	mi := &file_doctor_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Filesystem.ProtoReflect.Descriptor instead.
+func (*Filesystem) Descriptor() ([]byte, []int) {
+	return file_doctor_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Filesystem) GetDir() string {
+	if x != nil {
+		return x.Dir
+	}
+	return ""
+}
+
+func (x *Filesystem) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
+}
+
 // Limit is one of the kernel's limits, with its present use.
 type Limit struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -493,7 +553,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_doctor_proto_msgTypes[6]
+	mi := &file_doctor_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -505,7 +565,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_doctor_proto_msgTypes[6]
+	mi := &file_doctor_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -518,7 +578,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_doctor_proto_rawDescGZIP(), []int{6}
+	return file_doctor_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Limit) GetName() string {
@@ -559,7 +619,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_doctor_proto_msgTypes[7]
+	mi := &file_doctor_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -571,7 +631,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_doctor_proto_msgTypes[7]
+	mi := &file_doctor_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -584,7 +644,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_doctor_proto_rawDescGZIP(), []int{7}
+	return file_doctor_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Disk) GetDir() string {
@@ -661,7 +721,7 @@ type Unreachable struct {
 
 func (x *Unreachable) Reset() {
 	*x = Unreachable{}
-	mi := &file_doctor_proto_msgTypes[8]
+	mi := &file_doctor_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -673,7 +733,7 @@ func (x *Unreachable) String() string {
 func (*Unreachable) ProtoMessage() {}
 
 func (x *Unreachable) ProtoReflect() protoreflect.Message {
-	mi := &file_doctor_proto_msgTypes[8]
+	mi := &file_doctor_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -686,7 +746,7 @@ func (x *Unreachable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unreachable.ProtoReflect.Descriptor instead.
 func (*Unreachable) Descriptor() ([]byte, []int) {
-	return file_doctor_proto_rawDescGZIP(), []int{8}
+	return file_doctor_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Unreachable) GetNode() string {
@@ -725,7 +785,7 @@ const file_doctor_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04json\x18\x02 \x01(\bR\x04json\"!\n" +
 	"\vAlertsReply\x12\x12\n" +
-	"\x04text\x18\x01 \x01(\fR\x04text\"\xe1\x06\n" +
+	"\x04text\x18\x01 \x01(\fR\x04text\"\x9d\a\n" +
 	"\x05Facts\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1b\n" +
 	"\tno_answer\x18\x02 \x01(\tR\bnoAnswer\x12\x17\n" +
@@ -754,7 +814,12 @@ const file_doctor_proto_rawDesc = "" +
 	"kernelGaps\x12\x1f\n" +
 	"\vports_tried\x18\x17 \x01(\rR\n" +
 	"portsTried\x12>\n" +
-	"\rports_blocked\x18\x18 \x03(\v2\x19.dc.doctor.v1.UnreachableR\fportsBlocked\"A\n" +
+	"\rports_blocked\x18\x18 \x03(\v2\x19.dc.doctor.v1.UnreachableR\fportsBlocked\x12:\n" +
+	"\vfilesystems\x18\x19 \x03(\v2\x18.dc.doctor.v1.FilesystemR\vfilesystems\"2\n" +
+	"\n" +
+	"Filesystem\x12\x10\n" +
+	"\x03dir\x18\x01 \x01(\tR\x03dir\x12\x12\n" +
+	"\x04type\x18\x02 \x01(\tR\x04type\"A\n" +
 	"\x05Limit\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04used\x18\x02 \x01(\x04R\x04used\x12\x10\n" +
@@ -795,7 +860,7 @@ func file_doctor_proto_rawDescGZIP() []byte {
 	return file_doctor_proto_rawDescData
 }
 
-var file_doctor_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_doctor_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_doctor_proto_goTypes = []any{
 	(*OpenPortRequest)(nil), // 0: dc.doctor.v1.OpenPortRequest
 	(*OpenPortReply)(nil),   // 1: dc.doctor.v1.OpenPortReply
@@ -803,32 +868,34 @@ var file_doctor_proto_goTypes = []any{
 	(*AlertsRequest)(nil),   // 3: dc.doctor.v1.AlertsRequest
 	(*AlertsReply)(nil),     // 4: dc.doctor.v1.AlertsReply
 	(*Facts)(nil),           // 5: dc.doctor.v1.Facts
-	(*Limit)(nil),           // 6: dc.doctor.v1.Limit
-	(*Disk)(nil),            // 7: dc.doctor.v1.Disk
-	(*Unreachable)(nil),     // 8: dc.doctor.v1.Unreachable
-	(*dcpb.Header)(nil),     // 9: dc.v1.Header
+	(*Filesystem)(nil),      // 6: dc.doctor.v1.Filesystem
+	(*Limit)(nil),           // 7: dc.doctor.v1.Limit
+	(*Disk)(nil),            // 8: dc.doctor.v1.Disk
+	(*Unreachable)(nil),     // 9: dc.doctor.v1.Unreachable
+	(*dcpb.Header)(nil),     // 10: dc.v1.Header
 }
 var file_doctor_proto_depIdxs = []int32{
-	9,  // 0: dc.doctor.v1.OpenPortRequest.header:type_name -> dc.v1.Header
-	9,  // 1: dc.doctor.v1.ExamineRequest.header:type_name -> dc.v1.Header
-	9,  // 2: dc.doctor.v1.AlertsRequest.header:type_name -> dc.v1.Header
-	7,  // 3: dc.doctor.v1.Facts.disk:type_name -> dc.doctor.v1.Disk
-	8,  // 4: dc.doctor.v1.Facts.unreachable:type_name -> dc.doctor.v1.Unreachable
-	6,  // 5: dc.doctor.v1.Facts.limits:type_name -> dc.doctor.v1.Limit
-	8,  // 6: dc.doctor.v1.Facts.ports_blocked:type_name -> dc.doctor.v1.Unreachable
-	2,  // 7: dc.doctor.v1.Doctor.ExamineAll:input_type -> dc.doctor.v1.ExamineRequest
-	3,  // 8: dc.doctor.v1.Doctor.Alerts:input_type -> dc.doctor.v1.AlertsRequest
-	2,  // 9: dc.doctor.v1.Node.Examine:input_type -> dc.doctor.v1.ExamineRequest
-	0,  // 10: dc.doctor.v1.Node.OpenPort:input_type -> dc.doctor.v1.OpenPortRequest
-	5,  // 11: dc.doctor.v1.Doctor.ExamineAll:output_type -> dc.doctor.v1.Facts
-	4,  // 12: dc.doctor.v1.Doctor.Alerts:output_type -> dc.doctor.v1.AlertsReply
-	5,  // 13: dc.doctor.v1.Node.Examine:output_type -> dc.doctor.v1.Facts
-	1,  // 14: dc.doctor.v1.Node.OpenPort:output_type -> dc.doctor.v1.OpenPortReply
-	11, // [11:15] is the sub-list for method output_type
-	7,  // [7:11] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	10, // 0: dc.doctor.v1.OpenPortRequest.header:type_name -> dc.v1.Header
+	10, // 1: dc.doctor.v1.ExamineRequest.header:type_name -> dc.v1.Header
+	10, // 2: dc.doctor.v1.AlertsRequest.header:type_name -> dc.v1.Header
+	8,  // 3: dc.doctor.v1.Facts.disk:type_name -> dc.doctor.v1.Disk
+	9,  // 4: dc.doctor.v1.Facts.unreachable:type_name -> dc.doctor.v1.Unreachable
+	7,  // 5: dc.doctor.v1.Facts.limits:type_name -> dc.doctor.v1.Limit
+	9,  // 6: dc.doctor.v1.Facts.ports_blocked:type_name -> dc.doctor.v1.Unreachable
+	6,  // 7: dc.doctor.v1.Facts.filesystems:type_name -> dc.doctor.v1.Filesystem
+	2,  // 8: dc.doctor.v1.Doctor.ExamineAll:input_type -> dc.doctor.v1.ExamineRequest
+	3,  // 9: dc.doctor.v1.Doctor.Alerts:input_type -> dc.doctor.v1.AlertsRequest
+	2,  // 10: dc.doctor.v1.Node.Examine:input_type -> dc.doctor.v1.ExamineRequest
+	0,  // 11: dc.doctor.v1.Node.OpenPort:input_type -> dc.doctor.v1.OpenPortRequest
+	5,  // 12: dc.doctor.v1.Doctor.ExamineAll:output_type -> dc.doctor.v1.Facts
+	4,  // 13: dc.doctor.v1.Doctor.Alerts:output_type -> dc.doctor.v1.AlertsReply
+	5,  // 14: dc.doctor.v1.Node.Examine:output_type -> dc.doctor.v1.Facts
+	1,  // 15: dc.doctor.v1.Node.OpenPort:output_type -> dc.doctor.v1.OpenPortReply
+	12, // [12:16] is the sub-list for method output_type
+	8,  // [8:12] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_doctor_proto_init() }
@@ -842,7 +909,7 @@ func file_doctor_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_doctor_proto_rawDesc), len(file_doctor_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   9,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -22,6 +22,7 @@ import (
 	"missingos/srv/metrics"
 	"missingos/srv/rpc"
 	"missingos/srv/tree"
+	"missingos/storage/block"
 )
 
 const (
@@ -41,6 +42,8 @@ type Service struct {
 	OpenWeb bool
 	// Metrics has the alerts.
 	Metrics metrics.Reader
+	// Disks describes the disks that hold blocks, beginning with the node's own. It is optional.
+	Disks func() []block.DiskStatus
 
 	port trialPort
 }
@@ -112,9 +115,11 @@ func (s *Service) Examine(ctx context.Context, req *doctorpb.ExamineRequest) (*d
 	var ports portResults
 	var noImages string
 	var sandboxGaps []string
+	var filesystems []*doctorpb.Filesystem
 	var measuring sync.WaitGroup
 	members := env.Directory.Members()
 	measuring.Go(func() { facts = doctor.Machine(env.Dir) })
+	measuring.Go(func() { filesystems = doctor.Filesystems(s.dirs()...) })
 	measuring.Go(func() { ports = s.tryPorts(ctx, choosePeers(members, env.Node, maxPortPeers)) })
 	if s.Tasks != nil && s.Tasks.Sandboxes() {
 		measuring.Go(func() { noImages, sandboxGaps = s.trySandboxes(ctx) })
@@ -129,7 +134,7 @@ func (s *Service) Examine(ctx context.Context, req *doctorpb.ExamineRequest) (*d
 	facts.PortsTried, facts.PortsBlocked = ports.tried, ports.blocked
 	facts.Node, facts.Peers, facts.ClockAheadMs = env.Name, uint32(len(peers)), env.ClockOffset().Milliseconds()
 	facts.Disk.ReserveBytes, facts.MissingControllers = env.Disk().Reserve, nil
-	facts.Disk.Shortage = env.Disk().Shortage
+	facts.Disk.Shortage, facts.Filesystems = env.Disk().Shortage, filesystems
 	facts.WebWithoutLogin = s.OpenWeb && env.Auth.Rules().Enforce()
 	if env.NoMount {
 		facts.FuseProblem, facts.Indexed = "", false
@@ -146,6 +151,20 @@ func (s *Service) Examine(ctx context.Context, req *doctorpb.ExamineRequest) (*d
 			&doctorpb.Unreachable{Node: m.Node.Name, Address: m.Node.Address, Reason: m.Err.Error()})
 	}
 	return facts, nil
+}
+
+// dirs lists the node's directory, and those of its further disks that work.
+func (s *Service) dirs() []string {
+	dirs := []string{s.Env.Dir}
+	if s.Disks == nil {
+		return dirs
+	}
+	for i, disk := range s.Disks() {
+		if i > 0 && disk.State.Working() {
+			dirs = append(dirs, disk.Dir)
+		}
+	}
+	return dirs
 }
 
 // trySandboxes tells why images cannot run, and what the kernel lacks for users and networks. It leaves out what it has
