@@ -30,6 +30,8 @@ func dataCheckCommand() *Command {
 			"because their file may still be open. With --read, the nodes also read every block to find " +
 			"corrupt copies. Each finding is one line: kind, place, description. Those of the kind \"file\" name " +
 			"the files that cannot be read. The pieces of coded blocks are checked and repaired as copies are.\n" +
+			"Surplus and orphan copies are normal after a crash, and the nodes delete them. They are listed, but " +
+			"count as a problem only if --repair leaves them.\n" +
 			"With --repair, dangling names are removed, link counts, parents and totals are corrected, and " +
 			"files without a name are moved to /dc/data/lost+found. Copies are created, repaired and deleted " +
 			"as needed, and the check runs again. Wrong extents and block references are only reported.\n" +
@@ -59,7 +61,7 @@ func runDataCheck(ctx context.Context, env *Env, opts any, args []string) error 
 		if err != nil {
 			return err
 		}
-		if o.repair && found > 0 {
+		if o.repair && found != (checkCounts{}) {
 			if err := waitCare(ctx, c); err != nil {
 				return err
 			}
@@ -68,18 +70,26 @@ func runDataCheck(ctx context.Context, env *Env, opts any, args []string) error 
 				return err
 			}
 		}
-		if found > 0 {
+		if found.problems > 0 || o.repair && found.leftovers > 0 {
 			return exitError(3)
+		}
+		if found.leftovers > 0 {
+			fmt.Fprintln(env.Stderr, "dcctl: the nodes delete surplus and orphan copies by themselves")
 		}
 		return nil
 	})
 }
 
+// checkCounts counts findings. Leftovers are copies and pieces that only take space.
+type checkCounts struct{ problems, leftovers int }
+
 // checkData shows one check and counts what it found.
-func checkData(ctx context.Context, env *Env, c dcpb.AdminClient, q *dcpb.AdminDataCheckRequest) (found int, err error) {
+func checkData(
+	ctx context.Context, env *Env, c dcpb.AdminClient, q *dcpb.AdminDataCheckRequest,
+) (found checkCounts, err error) {
 	stream, err := c.DataCheck(ctx, q)
 	if err != nil {
-		return 0, err
+		return found, err
 	}
 	for {
 		r, err := stream.Recv()
@@ -89,7 +99,13 @@ func checkData(ctx context.Context, env *Env, c dcpb.AdminClient, q *dcpb.AdminD
 		if err != nil {
 			return found, err
 		}
-		found += len(r.Findings)
+		for _, f := range r.Findings {
+			if f.What == "surplus" || f.What == "orphan" {
+				found.leftovers++
+			} else {
+				found.problems++
+			}
+		}
 		if env.JSON {
 			if err := writeJSON(env, r); err != nil {
 				return found, err

@@ -139,13 +139,10 @@ var onlyLeftovers = regexp.MustCompile(`^(surplus\tblock \S+\tn\d has a surplus 
 
 // checkData accepts the copies that a fault has left behind, since a node deletes those only within an hour.
 func (o *operator) checkData() {
-	const foundProblems = 3 // the exit status of a check that has run to its end
 	o.Await("dcctl data check", func() error {
 		out, err := o.Dcctl(1, "data", "check", "--read")
-		exit, ok := errors.AsType[*exec.ExitError](err)
-		if ok && exit.ExitCode() == foundProblems && onlyLeftovers.MatchString(out) {
-			o.T.Log(out)
-			return nil
+		if err == nil && out != "" && !onlyLeftovers.MatchString(out) {
+			return errors.New(out)
 		}
 		return err
 	})

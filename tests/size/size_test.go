@@ -119,12 +119,11 @@ func moveOldest(c *cluster, files int) {
 var onlyLeftovers = regexp.MustCompile(`^(surplus\tblock \w+\tn\d has a surplus copy\n)+$`)
 
 func checkData(c *cluster) {
-	const foundProblems = 3 // the exit status of a check that has run to its end
 	check := c.command(1, "data", "check", "--read")
 	check.Stderr = c.t.Output()
 	out, err := check.Output()
 	c.t.Logf("%s", out)
-	if err != nil && (check.ProcessState.ExitCode() != foundProblems || !onlyLeftovers.Match(out)) {
-		c.t.Error(err)
+	if err != nil || len(out) > 0 && !onlyLeftovers.Match(out) {
+		c.t.Errorf("the check has found more than leftovers: %v", err)
 	}
 }
