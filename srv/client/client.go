@@ -51,12 +51,17 @@ type Config struct {
 	AttemptTimeout time.Duration
 	// Now is the time that requests are issued at. Default time.Now.
 	Now func() time.Time
+	// DoubtClock, if set, is called after a mutation has failed with dc.Stale, as one does whose time is far from the
+	// cluster's. It must not block.
+	DoubtClock func()
 	// Fences, if set, says dc.Unsupported while a node of the cluster runs a version that would write without looking at a dc.Fence.
 	Fences func() error
 	// LockBatches, if set, says the same while one does not know of changes of /dc/lock that travel together.
 	LockBatches func() error
 	// Unreachable, if set, tells whether a node has stopped answering. Such a node is asked last. It must not block.
 	Unreachable func(dc.NodeID) bool
+	// Removed, if set, tells whether a node has left the cluster for good. No read waits for its copies of blocks.
+	Removed func(dc.NodeID) bool
 
 	// NeedPrincipal refuses a call whose ctx has no principal. Otherwise that is sent as dc.System, which is root.
 	NeedPrincipal bool
@@ -151,7 +156,11 @@ func (c *Client) Mutate(ctx context.Context, g dc.GroupID, call Call) error {
 	if ctx.Value(ownKeysKey{}) == nil {
 		c.shortLeases.GiveUpGroup(h.Seq, g)
 	}
-	return c.onLeader(ctx, g, h, call)
+	err = c.onLeader(ctx, g, h, call)
+	if err != nil && c.cfg.DoubtClock != nil && dc.KindOf(err) == dc.Stale {
+		c.cfg.DoubtClock()
+	}
+	return err
 }
 
 // Query runs one read on the leader of g, with retries like Mutate's.

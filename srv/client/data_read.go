@@ -98,6 +98,8 @@ func (d *Data) readWherever(ctx context.Context, ino file.Ino, id file.BlockID, 
 		}
 		now, lerr := d.locateIn(ctx, ino, id)
 		switch {
+		case lerr != nil && retriable(lerr) && dc.KindOf(err) == dc.NotFound: // it may only have moved
+			return n, lerr
 		case lerr != nil || slices.Equal(now, nodes):
 			return n, err
 		case len(now) == 0: // so a node that is down is not worth waiting for
@@ -245,6 +247,10 @@ func (r *reading) failed(ctx context.Context, n dc.NodeID, err error) {
 
 func (r *reading) noteFailure(ctx context.Context, record file.BadCopy, err error) {
 	n := record.Node
+	if removed := r.d.c.cfg.Removed; removed != nil && removed(n) {
+		r.errs = append(r.errs, dc.Errorf(dc.NotFound, "", "", "node %s has been removed", n))
+		return
+	}
 	r.errs = append(r.errs, err)
 	switch dc.KindOf(err) {
 	case dc.Corrupt:

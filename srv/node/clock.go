@@ -36,7 +36,7 @@ type clock struct {
 	passed func() time.Time // a time that is known to have been reached
 	ask    func(context.Context, dc.NodeID) (time.Time, error)
 	log    *slog.Logger
-	kick   chan struct{} // the machine's clock is off
+	kick   chan struct{} // the machine's clock may be off
 
 	// A sync.Once would stop virtual time while a second proposal waits for the first round.
 	asking longlock.Mutex
@@ -100,6 +100,9 @@ func (c *clock) now() time.Time {
 	}
 	return c.last
 }
+
+// doubt starts a round soon. A pause of a virtual machine can stop both of its clocks, which now cannot notice.
+func (c *clock) doubt() { chans.Wake(c.kick) }
 
 // offset is how far the machine's clock is ahead of the agreed time; 0 until there is one.
 func (c *clock) offset() time.Duration {

@@ -3,11 +3,17 @@ package node
 import (
 	"context"
 	"log/slog"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/grpc"
+
+	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+	"missingos/srv/rpc"
 )
 
 func TestTheTimeOfANode(t *testing.T) {
@@ -58,4 +64,39 @@ func TestTheTimeOfANode(t *testing.T) {
 			})
 		})
 	}
+}
+
+// oneLeader is a cluster for calls that use no connection.
+type oneLeader struct{ client.Directory }
+
+func (oneLeader) Replicas(dc.GroupID) []dc.NodeID { return []dc.NodeID{2} }
+
+func (oneLeader) Conn(dc.NodeID) (grpc.ClientConnInterface, error) { return nil, nil }
+
+func TestARefusalCorrectsTheTimeOfAMachineThatWasPaused(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var paused atomic.Int64
+		began, theirs := time.Now(), func() time.Time { return time.Now().Add(time.Duration(paused.Load())) }
+		c := &clock{
+			wall: time.Now, steady: func() time.Duration { return time.Since(began) }, passed: time.Now,
+			voters: func() []dc.NodeID { return []dc.NodeID{2} }, boots: map[dc.NodeID]time.Time{},
+			ask: func(context.Context, dc.NodeID) (time.Time, error) { return theirs(), nil },
+			log: slog.New(slog.DiscardHandler), kick: make(chan struct{}, 1),
+		}
+		go c.run(t.Context())
+		time.Sleep(2 * clockAgain)
+		paused.Store(int64(time.Hour))
+		caller := client.New(client.Config{Nodes: oneLeader{}, Directory: oneLeader{}, Now: c.now, DoubtClock: c.doubt})
+		leader := func(_ context.Context, _ grpc.ClientConnInterface, h *dcpb.Header) error {
+			if theirs().Sub(time.UnixMilli(h.IssuedMs)) > dc.DedupeWindow {
+				return rpc.ToStatus(dc.Errorf(dc.Stale, "apply", "", "request expired"))
+			}
+			return nil
+		}
+		first := caller.Mutate(t.Context(), 1, leader)
+		synctest.Wait()
+		if second := caller.Mutate(t.Context(), 1, leader); first == nil || second != nil {
+			t.Errorf("got %v and then %v, want one refusal", first, second)
+		}
+	})
 }

@@ -190,8 +190,8 @@ func (n *Node) open() (net.Listener, error) {
 	}
 	n.client = client.New(client.Config{
 		Formats:     n.formats(),
-		Unreachable: n.links.unreachable, NeedPrincipal: true,
-		Node: n.id.Node, Nodes: nodes, Directory: n.directory, Now: n.clock.now, Log: n.log,
+		Unreachable: n.links.unreachable, Removed: n.directory.removed, NeedPrincipal: true,
+		Node: n.id.Node, Nodes: nodes, Directory: n.directory, Now: n.clock.now, DoubtClock: n.clock.doubt, Log: n.log,
 	})
 	n.meta = client.NewMeta(n.client)
 	n.openAuth()
