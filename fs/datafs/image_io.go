@@ -60,11 +60,16 @@ func (i *Image) checkRange(off int64, p []byte) error {
 	return nil
 }
 
-// ReadAt fills p. It never returns bytes of a later holder, nor old ones in the place of a lost write.
+// ReadAt fills p. It never returns bytes of a later holder, nor old ones in the place of a lost write. dc.Corrupt
+// says that a block of this range has no good copy, and that all writes still hold.
 func (i *Image) ReadAt(ctx context.Context, p []byte, off int64) error {
 	n := i.handle.inode
 	_, err := n.read(n.fs.onThisNode(ctx), off, p)
-	return cmp.Or(i.checkHeld(), i.handle.told(ctx, nil), err, i.checkRange(off, p))
+	lost := i.handle.told(ctx, nil)
+	if lost != nil && dc.KindOf(lost) == dc.Corrupt {
+		lost = dc.Errorf(dc.Internal, "", "", "%v", lost)
+	}
+	return cmp.Or(i.checkHeld(), lost, err, i.checkRange(off, p))
 }
 
 // WriteAt buffers a copy of p.

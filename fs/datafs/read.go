@@ -101,7 +101,7 @@ func (n *inode) readView(ctx context.Context, v *view, off int64, dst []byte) (i
 		end = v.content.To
 	}
 	dst = dst[:end-off]
-	if err := n.fs.blocks.readContent(ctx, &v.source, &n.readers, v.content, off, dst); err != nil {
+	if err := n.readPublished(ctx, v, off, dst); err != nil {
 		return 0, err
 	}
 	for p := range parts(v.content.Extents, off, end) {
@@ -111,6 +111,23 @@ func (n *inode) readView(ctx context.Context, v *view, off int64, dst []byte) (i
 	}
 	v.local.Overlay(off, dst)
 	return len(dst), nil
+}
+
+// readPublished fills dst with the content of a view. A lost block is no error where buffered writes replace it.
+func (n *inode) readPublished(ctx context.Context, v *view, off int64, dst []byte) error {
+	read := func(from, to int64) error {
+		return n.fs.blocks.readContent(ctx, &v.source, &n.readers, v.content, from, dst[from-off:to-off])
+	}
+	end := off + int64(len(dst))
+	if err := read(off, end); v.local.Empty() || !errors.Is(err, dc.Corrupt) && !errors.Is(err, dc.NotFound) {
+		return err
+	}
+	for _, r := range v.local.Published(off, end) {
+		if err := read(r.From, r.To); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // readContent puts the committed bytes of [off, off+len(dst)) into dst, with zeros for what the file lacks.

@@ -1,6 +1,9 @@
 package writes
 
 import (
+	"cmp"
+	"slices"
+
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc/file"
@@ -78,6 +81,19 @@ func (f *File[T, O]) View(size, off, end int64) View {
 
 // Empty tells that the part is as published.
 func (v View) Empty() bool { return len(v.runs) == 0 }
+
+// Published lists the ranges of [off, end) that nothing lies over.
+func (v View) Published(off, end int64) (ranges []file.Range) {
+	runs := append(slices.Clone(v.runs), Run{Off: end})
+	slices.SortFunc(runs, func(a, b Run) int { return cmp.Compare(a.Off, b.Off) })
+	for _, r := range runs {
+		if to := min(r.Off, end); off < to {
+			ranges = append(ranges, file.Range{From: off, To: to})
+		}
+		off = max(off, r.End())
+	}
+	return ranges
+}
 
 // Overlay changes dst, which has the published bytes from off on.
 func (v View) Overlay(off int64, dst []byte) {

@@ -1,6 +1,7 @@
 package disk
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -28,7 +29,7 @@ type Image interface {
 }
 
 // A Device is an image with the failures of a drive. A call waits through a short outage. Once one has failed, all
-// fail, so no flush succeeds after a lost write.
+// fail, so no flush succeeds after a lost write. [Device.Read] has the one exception.
 type Device struct {
 	who   atomic.Pointer[dc.Principal]
 	image func() (Image, error) // opens it at the first call
@@ -62,9 +63,17 @@ func (d *Device) Size() (int64, error) {
 	return image.Attr().Size, nil
 }
 
-// Read fills p.
+// Read fills p. A lost block fails only this call, as a bad sector does.
 func (d *Device) Read(p []byte, off int64) error {
-	return d.do(func(image Image, ctx context.Context) error { return image.ReadAt(ctx, p, off) })
+	var damage error
+	err := d.do(func(image Image, ctx context.Context) error {
+		err := image.ReadAt(ctx, p, off)
+		if err != nil && dc.KindOf(err) == dc.Corrupt {
+			damage, err = err, nil
+		}
+		return err
+	})
+	return cmp.Or(err, damage)
 }
 
 // Write takes a copy of p.

@@ -10,7 +10,7 @@ import (
 	"missingos/srv/dc"
 )
 
-// A faultyImage refuses writes until a time. Its flushes always succeed.
+// A faultyImage refuses reads and writes until a time. Its flushes always succeed.
 type faultyImage struct {
 	Image
 	err   error
@@ -52,5 +52,19 @@ func TestADeviceOutlastsShortOutagesAndOtherwiseFailsForGood(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func (f faultyImage) ReadAt(ctx context.Context, p []byte, off int64) error {
+	return f.WriteAt(ctx, p, off)
+}
+
+func TestALostBlockFailsOnlyItsRead(t *testing.T) {
+	for cause, want := range map[error]error{dc.Corrupt: nil, dc.Stale: dc.Stale} {
+		image := faultyImage{err: cause, until: time.Now().Add(time.Hour)}
+		d := newDevice(dc.Principal{}, func(context.Context) (Image, error) { return image, nil }, func(error) {})
+		if read, flush := d.Read(nil, 0), d.Flush(); read != cause || flush != want {
+			t.Errorf("the read gives %v and the flush %v, want %v and %v", read, flush, cause, want)
+		}
 	}
 }
