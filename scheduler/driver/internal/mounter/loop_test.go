@@ -121,3 +121,21 @@ func TestACrashWhileTheJournalIsReplacedLeavesAWholeDisk(t *testing.T) {
 		}
 	}
 }
+
+// resize2fs first marks the file system for a check, and writes the new superblock after all else is synced.
+func TestACrashWhileADiskGrowsLeavesAWholeDisk(t *testing.T) {
+	for _, oldBlocks := range []int64{1, 2} { // the superblock, and the descriptors of the groups
+		l := formatted(t, 20*dc.MiB)
+		must(t, l.run("tune2fs", "-E", "force_fsck"))
+		before := blocksOf(t, l)
+		must(t, l.image.Truncate(512*dc.MiB))
+		must(t, l.run("resize2fs", "-f"))
+		for block := range oldBlocks {
+			_, err := l.image.WriteAt(before[block*blockBytes], block*blockBytes)
+			must(t, err)
+		}
+		if s := prepared(t, l); s.isShort() {
+			t.Errorf("%+v", s)
+		}
+	}
+}
