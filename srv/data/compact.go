@@ -26,6 +26,8 @@ type CompactConfig struct {
 	Blocks Copier
 	// Allowed says dc.Unsupported while some node of the cluster cannot apply commands of data.CompactVersion. Default: all can.
 	Allowed func() error
+	// BackedUp tells whether the cluster gets backups, which would store each copy again. Default: it does not.
+	BackedUp func() bool
 }
 
 func (c CompactConfig) allowed() error {
@@ -42,6 +44,11 @@ const (
 	// busyJoints replaces worthJoints for a full stretch of a busy file. Random pages of 4 KiB make so many when they
 	// have overwritten half of it.
 	busyJoints = 768
+	// A neglected stretch has so many dead bytes for each live one, or extents of this size on average.
+	neglectedDead        = 3
+	neglectedExtentBytes = dc.KiB
+	// pieceCreditBytes is the least that a written piece adds to its file's credit. It bounds the number of extents.
+	pieceCreditBytes = 4 * dc.KiB
 
 	wearShare      = 4   // a file is gone through when one in so many of its extents is new, or of its bytes overwritten: so looking costs a constant a write
 	turnStretches  = 256 // that are looked at before the next file has its turn
@@ -104,6 +111,7 @@ func (s *Service) compactTurn(ctx context.Context, r replica.Replica, p *pass) e
 		retry.Sleep(ctx, delegatedRest)
 		return nil
 	}
+	backedUp := s.cfg.Compact.BackedUp != nil && s.cfg.Compact.BackedUp()
 	for range turnStretches {
 		var stretch data.Stretch
 		err := r.Local(func(rd storage.Reader) error {
@@ -116,15 +124,41 @@ func (s *Service) compactTurn(ctx context.Context, r replica.Replica, p *pass) e
 		if p.done = n == 0; p.done {
 			return err
 		}
+		copies := p.decide(stretch, backedUp || stretch.InSnapshot)
+		if p.paused {
+			return nil
+		}
 		p.at = stretch.Extents[n-1].End()
-		if worthCopying(stretch, p.busy) {
+		if copies {
 			p.extents += n - stretch.Joints
 			return s.compact(ctx, r, &command.DataCompact{Ino: uint64(p.ino)}, stretch)
 		}
 		p.extents += n
-		p.postponed = p.postponed || worthCopying(stretch, false)
 	}
 	return nil
+}
+
+// decide tells whether to copy the next stretch, or pauses the pass before it. The old blocks of a kept file stay in a
+// snapshot or backup, so no more of it is copied than is written
+// (docs/design/blocks.md#files-with-snapshots-or-backups).
+func (p *pass) decide(s data.Stretch, kept bool) (copies bool) {
+	switch {
+	case !worthCopying(s, p.busy || kept):
+		p.postponed = p.postponed || !kept && worthCopying(s, false)
+		return false
+	case !kept, p.first && isNeglected(s):
+		return true
+	case p.inDebt:
+		p.paused = !p.first
+		return false
+	}
+	p.spentBytes = s.Bytes
+	return true
+}
+
+// isNeglected tells a stretch that the paused passes of earlier leaders have not reached for long.
+func isNeglected(s data.Stretch) bool {
+	return s.Dead >= neglectedDead*s.Bytes || int64(s.Joints)*neglectedExtentBytes >= s.Bytes
 }
 
 // worthCopying asks for more of a busy file, whose writer would soon fragment the copy again.

@@ -36,10 +36,16 @@ type wornFiles struct {
 type wornFile struct {
 	pieces    int
 	freed     int64 // bytes overwritten or punched out
+	punched   int64 // the latter alone
 	allocated int64 // as of the last write
 	extents   int   // as the last pass left them
 	passing   bool
 	busyUntil time.Time
+
+	// creditBytes is what was written, less what was copied while a snapshot or backup kept the file.
+	creditBytes int64
+	paused      *pass // goes on when the credit is no longer negative; passing is false meanwhile
+	passed      bool  // this leader has been through all of the file
 }
 
 // overwritten adds the bytes' share of busyTurnover to busyUntil. That starts busyFor in the past, so that occasional
@@ -61,6 +67,11 @@ type pass struct {
 
 	busy      bool // the file, as of this turn
 	postponed bool // a stretch was left only because of that
+
+	first      bool  // of this leader; it never pauses
+	inDebt     bool  // the file's credit is negative, as of this turn
+	spentBytes int64 // of that credit, in this turn
+	paused     bool
 }
 
 func (w *wornFiles) init() {
@@ -80,8 +91,10 @@ func (w *wornFiles) note(ino file.Ino, pieces int, bytes, allocated int64) {
 		w.files[ino] = f
 	}
 	freed := max(0, f.allocated+bytes-allocated)
+	f.punched += max(0, f.allocated-allocated)
 	f.pieces, f.freed, f.allocated = f.pieces+pieces, f.freed+freed, allocated
 	f.overwritten(freed)
+	f.creditBytes += max(bytes, freed, int64(pieces)*pieceCreditBytes)
 	if f.passing && f.freed > max(allocated, aheadBytes) {
 		w.ahead[ino] = true
 	}
@@ -102,8 +115,16 @@ func (w *wornFiles) roomLocked() bool {
 	return false
 }
 
-// considerLocked begins a pass if one is due.
+// considerLocked begins a pass if one is due, or continues one that is paused.
 func (w *wornFiles) considerLocked(ino file.Ino, f *wornFile) {
+	if f.paused != nil {
+		if f.creditBytes >= 0 {
+			w.queue = append(w.queue, *f.paused)
+			f.paused, f.passing = nil, true
+			chans.Wake(w.kick)
+		}
+		return
+	}
 	if f.passing || f.pieces < max(worthJoints, f.extents/wearShare) && f.freed < max(wearShare*worthDead, f.allocated/wearShare) {
 		return
 	}
@@ -112,8 +133,11 @@ func (w *wornFiles) considerLocked(ino file.Ino, f *wornFile) {
 
 func (w *wornFiles) beginLocked(ino file.Ino, f *wornFile) {
 	delete(w.postponed, ino)
-	f.pieces, f.freed, f.passing = 0, 0, true
-	w.queue = append(w.queue, pass{ino: ino})
+	// Saved credit would all be spent between two backups. That of holes remains, so that deleting frees space, and
+	// that of overwrites with which the last pass did not keep up.
+	f.creditBytes = min(f.creditBytes, max(f.punched, f.freed-f.allocated/wearShare))
+	f.pieces, f.freed, f.punched, f.passing = 0, 0, 0, true
+	w.queue = append(w.queue, pass{ino: ino, first: !f.passed})
 	chans.Wake(w.kick)
 }
 
@@ -124,7 +148,8 @@ func (w *wornFiles) next(ctx context.Context) (_ pass, ok bool) {
 		w.reviewLocked()
 		if len(w.queue) > 0 {
 			p := w.queue[0]
-			p.busy = w.files[p.ino].isBusy()
+			f := w.files[p.ino]
+			p.busy, p.inDebt, p.spentBytes, p.paused = f.isBusy(), f.creditBytes < 0, 0, false
 			w.queue = w.queue[1:]
 			w.mu.Unlock()
 			return p, true
@@ -160,14 +185,21 @@ func (w *wornFiles) reviewLocked() {
 func (w *wornFiles) turned(p pass) (hurry bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if f := w.files[p.ino]; p.done {
-		f.passing, f.extents = false, p.extents
+	f := w.files[p.ino]
+	f.creditBytes -= p.spentBytes
+	switch {
+	case p.done:
+		f.passing, f.passed, f.extents = false, true, p.extents
 		delete(w.ahead, p.ino)
 		if p.postponed {
 			w.postponed[p.ino] = f
 		}
 		w.considerLocked(p.ino, f)
-	} else {
+	case p.paused: // it has kept up with the writer, and the next pass stays due if it was
+		f.passing, f.paused, f.freed = false, &p, min(f.freed, f.allocated/wearShare)
+		delete(w.ahead, p.ino)
+		w.considerLocked(p.ino, f)
+	default:
 		w.queue = append(w.queue, p)
 	}
 	return len(w.ahead) > 0

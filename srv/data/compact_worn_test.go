@@ -7,6 +7,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/storage/machine/data"
 )
 
 func TestWhenAFileIsDueForAPass(t *testing.T) {
@@ -83,5 +84,37 @@ func TestOfManyWornFilesThoseThatAreDueStay(t *testing.T) {
 	}
 	if len(w.files) > maxWorn || w.files[1] == nil {
 		t.Errorf("%d files, the due one is %v", len(w.files), w.files[1])
+	}
+}
+
+func TestAPausedPassGoesOnWhenItsCopyIsPaidFor(t *testing.T) {
+	var w wornFiles
+	w.init()
+	w.note(7, worthJoints, dc.MiB, 16*dc.MiB)
+	for i := range int64(2 * aheadBytes / dc.MaxBlockBytes) {
+		p, _ := w.next(t.Context())
+		if p.at != i || p.inDebt || w.isAhead(7) {
+			t.Fatalf("turn %d: %+v, ahead %v", i, p, w.isAhead(7))
+		}
+		p.at, p.spentBytes, p.paused = i+1, dc.MaxBlockBytes, true
+		w.turned(p)
+		for want := range 2 {
+			if w.note(7, 1, dc.MaxBlockBytes/2, 16*dc.MiB); len(w.queue) != want {
+				t.Fatalf("turn %d: %d passes are due, want %d", i, len(w.queue), want)
+			}
+		}
+	}
+}
+
+func TestANewLeaderCopiesNeglectedStretchesWithoutCredit(t *testing.T) {
+	for s, want := range map[*data.Stretch]bool{
+		{Bytes: dc.MiB, Dead: dc.MiB, Joints: 255}: false,
+		{Bytes: dc.MiB, Dead: 3 * dc.MiB}:          true,
+		{Bytes: 100_000, Joints: 1000}:             true,
+	} {
+		p := pass{first: true, inDebt: true}
+		if got := p.decide(*s, true); got != want || p.paused {
+			t.Errorf("%+v: copied %v, paused %v", *s, got, p.paused)
+		}
 	}
 }

@@ -90,6 +90,7 @@ type options struct {
 	between   Between
 	line      Line
 	compress  bool
+	backedUp  bool
 	bytes     int64
 	only      map[dc.NodeID]int64
 	groups    int
@@ -138,6 +139,9 @@ func Over(l Line) Option { return func(o *options) { o.line = l } }
 
 // Compressed lets the stores compress blocks.
 func Compressed() Option { return func(o *options) { o.compress = true } }
+
+// BackedUp has files compacted as in a cluster that gets backups.
+func BackedUp() Option { return func(o *options) { o.backedUp = true } }
 
 // StoreBytes bounds each block store.
 func StoreBytes(n int64) Option { return func(o *options) { o.bytes = n } }
@@ -194,7 +198,7 @@ func New(t testing.TB, n int, opts ...Option) *Cluster {
 		x.blocks.SetPeers(x.client)
 	}
 	c.Service.SetDeleter(c.nodes[0].client)
-	c.Service.SetCompact(data.CompactConfig{Blocks: c.nodes[0].client})
+	c.Service.SetCompact(data.CompactConfig{Blocks: c.nodes[0].client, BackedUp: func() bool { return o.backedUp }})
 	if o.rate != 0 {
 		c.Service.SetCare(data.CareConfig{Stores: c.nodes[0].client, Members: c.members, Rate: o.rate, Every: 20 * time.Millisecond})
 	}

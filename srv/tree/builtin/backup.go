@@ -5,6 +5,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"time"
 
 	"missingos/scheduler/driver"
 	"missingos/srv/cut/service"
@@ -20,7 +21,7 @@ func (b *set) backupTree() tree.Tree {
 	return tree.Tree{Name: "backup", Open: func(env *tree.Env) (tree.Parts, error) {
 		coordinator := service.NewCoordinator(env, b.data)
 		member := service.NewMember(service.MemberConfig{
-			Dir: filepath.Join(env.Dir, "backup"), Replicas: env.Replicas, Store: b.store, Disk: env.Disk, Log: env.Log,
+			Dir: backupDir(env), Replicas: env.Replicas, Store: b.store, Disk: env.Disk, Log: env.Log,
 			Flush: b.writeback.Flush, RunWriter: runPackWriter, ReadBlock: coordinator.ReadBlock,
 			Delete: func(ctx context.Context, ids []file.BlockID) error {
 				req := &dcpb.BlockDeleteRequest{}
@@ -38,6 +39,18 @@ func (b *set) backupTree() tree.Tree {
 			Run: []tree.Loop{member.Run},
 		}, nil
 	}}
+}
+
+func backupDir(env *tree.Env) string { return filepath.Join(env.Dir, "backup") }
+
+// backedUpFor is how long after a backup another is expected. It covers monthly ones.
+const backedUpFor = 35 * 24 * time.Hour
+
+// isBackedUp tells whether this node has lately taken part in a backup. Each creates and removes a file in backupDir,
+// whereas the record of the last backup leaves out those of single trees and those that are still running.
+func isBackedUp(env *tree.Env) bool {
+	info, err := os.Stat(backupDir(env))
+	return err == nil && time.Since(info.ModTime()) < backedUpFor
 }
 
 // runPackWriter uses the dcctl that is installed beside the daemon.

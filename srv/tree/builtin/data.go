@@ -126,7 +126,7 @@ func (b *set) dataService(env *tree.Env) *data.Service {
 	return data.New(data.Config{
 		Replicas: env.ReplicasOf(dc.KindData), Deleter: b.data, Groups: b.data, HandOver: b.data.HandOver, Log: env.Log,
 		Formats: env.Gates(),
-		Compact: data.CompactConfig{Blocks: b.data},
+		Compact: data.CompactConfig{Blocks: b.data, BackedUp: func() bool { return isBackedUp(env) }},
 		Planner: data.PlannerConfig{Fleet: b.data},
 		Access: data.AccessConfig{
 			Auth: env.Auth, Leaders: b.data, Now: env.Now,

@@ -18,6 +18,8 @@ type Stretch struct {
 	// Joints is how many of them begin where the one before ends: so many fewer there would be in one block.
 	Joints int
 	Layout file.Layout // of the last
+	// InSnapshot says that a snapshot may show the file. Only NextStretch sets it.
+	InSnapshot bool
 }
 
 // NextStretch gives the longest stretch of the extents that begin at an offset or later. It has none at the end of the file.
@@ -50,7 +52,24 @@ func NextStretch(rd storage.Reader, ino file.Ino, from int64) (s Stretch) {
 	for _, u := range uses {
 		s.Dead += max(0, int64(u.row.GetSize())*u.extents/max(int64(u.row.GetRefs()), 1)-u.bytes)
 	}
+	s.InSnapshot = inSnapshot(rd, ino)
 	return s
+}
+
+// inSnapshot errs towards true until the collector has looked at the inode.
+func inSnapshot(rd storage.Reader, ino file.Ino) bool {
+	_, newest := listHead(rd)
+	if newest == nil || madeAfter(ino, newest) {
+		return false
+	}
+	var lastTag uint64
+	for v := range versionsFrom(rd, inodeKey(ino), 0) {
+		if v.exists {
+			return true
+		}
+		lastTag = v.tag
+	}
+	return lastTag < newest.Id
 }
 
 // compact moves extents into a block that has a copy of their bytes. Blocks never change, so an extent that still lies where a piece was copied from has the
