@@ -22,7 +22,10 @@ import (
 )
 
 // backupChoice is the flags that choose and decrypt a backup.
-type backupChoice struct{ which, identity string }
+type backupChoice struct {
+	which, identity string
+	salvage         bool
+}
 
 func (c *backupChoice) addFlags(fs *flag.FlagSet, byDefault string) {
 	fs.StringVar(&c.which, "backup", "", "the `ID` or number of a backup in DEST (default: "+byDefault+")")
@@ -41,6 +44,9 @@ func (c backupChoice) open(ctx context.Context, env *Env, destination string) (*
 	repo, err := backup.Open(ctx, dest, identities)
 	if err != nil {
 		return nil, err
+	}
+	if c.salvage {
+		return repo.Salvage(ctx, c.which)
 	}
 	return repo.Backup(ctx, c.which)
 }
@@ -71,12 +77,14 @@ func backupRestoreCommand() *Command {
 			"It names what it cannot keep. If some files cannot be restored, it restores the others, names those, and " +
 			"fails. After an interruption, run it again: it removes what was left, and begins " +
 			"anew. It keeps the rows that it needs in $TMPDIR or /var/tmp.\n" + destinationHelp,
-		Exits: ", 3 files were left out, because the backup lacks some of their blocks",
+		Exits: ", 3 files were left out or have holes, because the backup lacks some of their blocks",
 		Example: "dcctl backup restore /mnt/backups/dc /dc/data/home/ada/notes.txt\n" +
 			"dcctl backup restore s3://backups/dc /dc/kv/users --to /dc/kv/users-old --backup 12 --identity key.txt",
 		Flags: func(fs *flag.FlagSet) any {
 			o := new(restoreOptions)
 			o.addFlags(fs, "the newest")
+			fs.BoolVar(&o.salvage, "salvage", false,
+				"restore damaged files too, with holes, and name the missing ranges")
 			fs.StringVar(&o.to, "to", "", "the `path` to create (default: PATH)")
 			return o
 		},
@@ -155,15 +163,7 @@ func runBackupRestore(ctx context.Context, env *Env, opts any, args []string) er
 	} else if err != nil {
 		return err
 	}
-	for _, note := range result.Notes {
-		env.warnOfBackup(note)
-	}
-	for _, path := range result.MissingFiles {
-		env.warnOfBackup(fmt.Sprintf("%q is left out, because the backup lacks some of its blocks", path))
-	}
-	for _, f := range result.FailedFiles {
-		fmt.Fprintf(env.Stderr, "dcctl: %q %s\n", f.Path, f.Problem)
-	}
+	env.warnOfRestore(result)
 	if env.JSON {
 		path, seconds := filepath.Join("/dc", r.tree, r.from), float64(time.Since(started).Milliseconds())/1000
 		err = json.NewEncoder(env.Stdout).Encode(restoredPath{b.ID, path, r.to, result, seconds})
@@ -178,10 +178,36 @@ func runBackupRestore(ctx context.Context, env *Env, opts any, args []string) er
 	if err == nil && len(result.FailedFiles) > 0 {
 		return fmt.Errorf("%s is incomplete: all is restored except for what is named above", r.to)
 	}
-	if err == nil && len(result.MissingFiles) > 0 {
+	if err == nil && len(result.MissingFiles)+len(result.SalvagedFiles) > 0 {
 		return exitMissingBlocks
 	}
 	return err
+}
+
+// warnOfRestore names all that is not as it was.
+func (e *Env) warnOfRestore(result extract.Result) {
+	for _, note := range result.Notes {
+		e.warnOfBackup(note)
+	}
+	for _, path := range result.MissingFiles {
+		e.warnOfBackup(fmt.Sprintf("%q is left out, because the backup lacks some of its blocks", path))
+	}
+	if len(result.MissingFiles) > 0 {
+		fmt.Fprintln(e.Stderr, "dcctl:", extract.SalvageAdvice)
+	}
+	for _, f := range result.SalvagedFiles {
+		for _, r := range f.Missing {
+			e.warnOfBackup(fmt.Sprintf("%q lacks %d bytes at offset %d, which now read as zeros",
+				f.Path, r.Length, r.Offset))
+		}
+		if f.Disk {
+			e.warnOfBackup(fmt.Sprintf("%q is the image of a disk; check its filesystem before a job uses it "+
+				"(see \"Salvage damaged files\" in the operations guide)", f.Path))
+		}
+	}
+	for _, f := range result.FailedFiles {
+		fmt.Fprintf(e.Stderr, "dcctl: %q %s\n", f.Path, f.Problem)
+	}
 }
 
 func (o *restoreOptions) request(env *Env, path string) (restoreRequest, error) {
@@ -244,6 +270,7 @@ func restoreBlocksCommand() *Command {
 		Flags: func(fs *flag.FlagSet) any {
 			o := new(restoreBlocksOptions)
 			o.addFlags(fs, "the one that `dcd restore` took")
+			fs.BoolVar(&o.salvage, "salvage", false, "begin although files of the backup are missing or truncated")
 			fs.BoolVar(&o.noSpaceCheck, "no-space-check", false, "begin although the files would not fit uncompressed")
 			fs.BoolVar(&o.giveUp, "give-up", false,
 				"without DEST: end the restore, and lose the blocks that are not back")

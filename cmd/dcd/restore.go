@@ -41,6 +41,7 @@ flags:
   --no-space-check       begin although the files would not fit uncompressed; it still stops at the reserve
   --defer-blocks         restore all but the content of files, for a backup that is larger than this machine; then add
                          nodes, and run "dcctl backup restore-blocks DEST"
+  --salvage              do without the blocks that are damaged or missing in the backup
 
 example:
   dcd restore --from /mnt/backups/dc --dir /var/lib/dc --listen 10.0.0.1:7770 && dcd run --dir /var/lib/dc
@@ -64,6 +65,7 @@ func restoreNode(ctx context.Context, args []string, stdout, stderr io.Writer) (
 	reserve := f.String("reserve", "", "bytes of the disk to leave free; default: 5% of it")
 	noSpaceCheck := f.Bool("no-space-check", false, "begin although the files would not fit uncompressed")
 	deferBlocks := f.Bool("defer-blocks", false, "leave the content of files for dcctl backup restore-blocks")
+	salvage := f.Bool("salvage", false, "do without the blocks that are damaged or missing in the backup")
 	if err := f.parse(args); err != nil {
 		return err
 	}
@@ -87,7 +89,7 @@ func restoreNode(ctx context.Context, args []string, stdout, stderr io.Writer) (
 		}
 		err = errors.Join(err, dir.Close())
 	}()
-	b, err := openBackup(ctx, *from, *which, *identity)
+	b, err := openBackup(ctx, *from, *which, *identity, *salvage)
 	if err != nil {
 		return err
 	}
@@ -112,16 +114,7 @@ func restoreNode(ctx context.Context, args []string, stdout, stderr io.Writer) (
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(stderr, "revisions and fencing tokens continue above %d\n", result.Floor)
-	if len(result.StoppedJobs) > 0 {
-		fmt.Fprintf(stderr, "these jobs are stopped until you run \"dcctl job start NAME\": %s\n",
-			strings.Join(result.StoppedJobs, " "))
-	}
-	if result.MissingBlocks > 0 {
-		fmt.Fprintf(stderr, "the backup lacks %d blocks of trees with fewer than three replicas; "+
-			"\"dcctl data check\" names their files\n", result.MissingBlocks)
-	}
-	reportRestoredAuth(stderr, result)
+	reportRestored(stderr, result)
 	fmt.Fprintf(stderr, "created cluster %s with node %s (%s) at %s; start it with: dcd run --dir %s\n",
 		id.Cluster, id.Node, id.Name, dir.Address(), f.dir)
 	if *deferBlocks {
@@ -132,7 +125,16 @@ func restoreNode(ctx context.Context, args []string, stdout, stderr io.Writer) (
 	return nil
 }
 
-func reportRestoredAuth(w io.Writer, result restore.Result) {
+func reportRestored(w io.Writer, result restore.Result) {
+	fmt.Fprintf(w, "revisions and fencing tokens continue above %d\n", result.Floor)
+	if len(result.StoppedJobs) > 0 {
+		fmt.Fprintf(w, "these jobs are stopped until you run \"dcctl job start NAME\": %s\n",
+			strings.Join(result.StoppedJobs, " "))
+	}
+	if result.MissingBlocks > 0 {
+		fmt.Fprintf(w, "the backup lacks %d blocks; \"dcctl data check\" names their files, and "+
+			"\"dcctl backup restore --salvage\" restores those with holes\n", result.MissingBlocks)
+	}
 	if len(result.LostSecrets) > 0 {
 		fmt.Fprintf(w, "warning: only a backup made with --encrypt-to has the values of secrets; "+
 			"write these to /dc/auth/secrets again: %s\n", strings.Join(result.LostSecrets, " "))
@@ -143,7 +145,7 @@ func reportRestoredAuth(w io.Writer, result restore.Result) {
 	}
 }
 
-func openBackup(ctx context.Context, from, which, identityFile string) (*backup.Backup, error) {
+func openBackup(ctx context.Context, from, which, identityFile string, salvage bool) (*backup.Backup, error) {
 	identities, err := backup.ReadIdentities(identityFile)
 	if err != nil {
 		return nil, err
@@ -156,7 +158,11 @@ func openBackup(ctx context.Context, from, which, identityFile string) (*backup.
 	if err != nil {
 		return nil, err
 	}
-	b, err := backups.Backup(ctx, which)
+	open := backups.Backup
+	if salvage {
+		open = backups.Salvage
+	}
+	b, err := open(ctx, which)
 	if err != nil {
 		return nil, err
 	}

@@ -28,6 +28,8 @@ type setFrame struct {
 }
 
 // FindBlocks reads the index for the places of some blocks. Those that the backup lacks are not in the set.
+//
+// Deprecated: A BlockSet may read a frame many times. Use [Backup.Places] and [Backup.ReadFrames].
 func (b *Backup) FindBlocks(ctx context.Context, wanted map[file.BlockID]bool) (*BlockSet, error) {
 	s := &BlockSet{repo: b.repo, frames: make(map[file.BlockID]*setFrame, len(wanted))}
 	if len(wanted) == 0 {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -16,13 +17,27 @@ import (
 // it passes it on, and that nothing was left out before it returns nil. An error of fn is returned as it is.
 type Backup struct {
 	*Manifest
-	repo *Repository
-	key  []byte
+	repo      *Repository
+	key       []byte
+	salvaging bool
 }
 
 // Backup opens the backup with the given id or number, or for "" the newest. It checks that all its objects are there
 // and that the identities can decrypt it. It never falls back to an older backup.
 func (r *Repository) Backup(ctx context.Context, name string) (*Backup, error) {
+	return r.open(ctx, name, false)
+}
+
+// Salvage is [Repository.Backup] for a restore that does without damaged blocks. It accepts a backup with missing or
+// truncated objects, which then fail when they are read.
+func (r *Repository) Salvage(ctx context.Context, name string) (*Backup, error) {
+	return r.open(ctx, name, true)
+}
+
+// Salvaging tells whether the backup comes from [Repository.Salvage].
+func (b *Backup) Salvaging() bool { return b.salvaging }
+
+func (r *Repository) open(ctx context.Context, name string, salvaging bool) (*Backup, error) {
 	l, err := r.list(ctx)
 	if err != nil {
 		return nil, err
@@ -40,17 +55,17 @@ func (r *Repository) Backup(ctx context.Context, name string) (*Backup, error) {
 		}
 	}
 	m, err := r.readManifest(ctx, id)
-	if err == nil {
-		err = r.present(l, m.objects()...)
-	}
 	if err != nil {
 		return nil, err
+	}
+	if err := r.present(l, m.objects()...); err != nil && !salvaging {
+		return nil, fmt.Errorf("%w; --salvage restores what does not need it", err)
 	}
 	key, err := r.keyOf(m)
 	if err != nil {
 		return nil, err
 	}
-	return &Backup{m, r, key}, nil
+	return &Backup{m, r, key, salvaging}, nil
 }
 
 // keyOf returns the key of the fingerprints of a backup's groups. The error is dc.Denied if no identity fits.
@@ -170,16 +185,11 @@ func (b *Backup) SomeBlocks(
 }
 
 func (r *Repository) readBlocks(ctx context.Context, read *frameRead) error {
-	at, b := read.locations[0].frameLocation, bufferPool.Get().(*frameBuffers)
-	read.buffers, b.stored = b, slices.Grow(b.stored[:0], at.length)[:at.length]
-	n, err := r.store.ReadAt(ctx, at.pack, b.stored, at.offset)
+	at := read.locations[0].frameLocation
+	read.buffers = bufferPool.Get().(*frameBuffers)
+	content, err := r.readContent(ctx, at, read.buffers)
 	if err != nil {
 		return err
-	}
-	f, err := parseFrame(b.stored[:n], at.pack, at.offset)
-	var content []byte
-	if err == nil {
-		content, err = b.decode(f, r.identities)
 	}
 	for err == nil && len(read.data) < len(read.locations) {
 		var id file.BlockID

@@ -47,7 +47,7 @@ type Result struct {
 	LostSecrets []string // whose keys the backup does not have, in name order
 	Enforce     bool     // the cluster is in mode enforce
 
-	MissingBlocks int // see backup.Manifest
+	MissingBlocks int // see backup.Manifest; of a salvaged backup, also the damaged ones
 }
 
 // Check tells why a backup cannot be restored by this program, which has the given version, at this time.
@@ -169,7 +169,8 @@ func (r *restorer) storeBlocks(ctx context.Context) error {
 	}
 	writers, ctx := errgroup.WithContext(ctx)
 	writers.SetLimit(min(runtime.GOMAXPROCS(0), maxWriters))
-	err := r.backup.Blocks(ctx, func(id file.BlockID, content []byte) error {
+	all := func(file.BlockID, int) (bool, error) { return true, nil }
+	err := r.backup.SomeBlocks(ctx, all, func(id file.BlockID, content []byte) error {
 		own := block.Borrow(len(content))
 		copy(*own, content)
 		writers.Go(func() error {
@@ -178,11 +179,18 @@ func (r *restorer) storeBlocks(ctx context.Context) error {
 			return r.blocks.Put(id, 0, *own)
 		})
 		return ctx.Err()
-	})
+	}, r.skipDamage)
 	if cause := writers.Wait(); cause != nil {
 		return cause
 	}
 	return err
+}
+
+func (r *restorer) skipDamage(damage error) error {
+	if r.backup.Salvaging() {
+		return nil
+	}
+	return fmt.Errorf("%w; --salvage restores all but the damaged blocks", damage)
 }
 
 // group restores one group.
@@ -234,13 +242,14 @@ func (r *restorer) adapt(ctx context.Context, e *edit.Editor, kind string) {
 	}
 }
 
-// checkBlock accepts the lack of as many blocks as the backup has reported.
+// checkBlock accepts the lack of as many blocks as the backup has reported, or of any if it is salvaged.
 func (r *restorer) checkBlock(l file.Location) error {
 	if size, ok := r.blocks.Size(l.Block); ok && size == l.Bytes {
 		return nil
 	}
 	r.missing[l.Block] = true
-	if r.result.MissingBlocks = len(r.missing); int64(len(r.missing)) > r.backup.MissingBlocks {
+	r.result.MissingBlocks = len(r.missing)
+	if int64(len(r.missing)) > r.backup.MissingBlocks && !r.backup.Salvaging() {
 		return dc.Errorf(dc.Corrupt, "", "", "a file needs block %s, which the backup does not have", l.Block)
 	}
 	return nil

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
-	"math"
 	"os"
 	"path"
 	"slices"
@@ -28,6 +27,7 @@ type item struct {
 	dir bool
 	// names are below the top, which is ".". Only a file can have several.
 	names []string
+	content
 }
 
 // A tree is a file, or a directory with all below it, that is being restored.
@@ -96,19 +96,88 @@ func groupNumber(g backup.Group) int {
 	return n
 }
 
-// findItems reads the names of all data groups, and walks to the top and through all below it.
+// findItems walks to the top and through all below it. Entries are stored by directory, in no order of the tree, so
+// only a directory with subdirectories needs all names of the cluster.
 func (t *tree) findItems(ctx context.Context) error {
-	shards, err := t.loadNames(ctx)
+	top, err := t.findTop(ctx)
+	if err != nil {
+		return err
+	}
+	if t.add(top, ".", 0); top.Type != file.Dir {
+		return nil
+	}
+	ino := file.Ino(top.Ino)
+	home := t.groups(func(g backup.Group) bool {
+		return g.Kind == dc.KindData && groupNumber(g) == t.layout.GroupOfInode(ino)
+	})
+	err = t.viewEntries(ctx, home, func(dir file.Ino) bool { return dir == ino }, func() error {
+		return t.addChildren(ctx, 0)
+	})
+	if err != nil || len(t.levels) == 1 {
+		return err
+	}
+	return t.viewEntries(ctx, t.groupsOfKind(dc.KindData), func(dir file.Ino) bool { return dir != ino }, func() error {
+		for depth := 1; depth < len(t.levels); depth++ {
+			if err := t.addChildren(ctx, depth); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// findTop keeps only the entries whose names occur in the path.
+func (t *tree) findTop(ctx context.Context) (*command.DataDentry, error) {
+	names := strings.FieldsFunc(t.path, func(r rune) bool { return r == '/' })
+	shards, err := t.loadNames(ctx, func(name []byte) bool { return slices.Contains(names, string(name)) })
+	if err != nil {
+		return nil, err
+	}
+	defer t.closeShards()
+	top := &command.DataDentry{Ino: uint64(file.Root), Type: file.Dir}
+	err = t.viewSettled(shards, func() error {
+		for _, name := range names {
+			rd, err := t.reader(file.Ino(top.Ino))
+			if err != nil {
+				return err
+			}
+			if top.Type != file.Dir {
+				return dc.Errorf(dc.NotDir, "", t.shownPath(""),
+					"in the backup, what comes before %q is no directory; symbolic links are not followed", name)
+			}
+			var found bool
+			if top, found = data.Child(rd, file.Ino(top.Ino), name); !found {
+				return t.notFound(t.shownPath(""))
+			}
+		}
+		return nil
+	})
+	return top, err
+}
+
+// viewEntries calls read while t's readers have the entries of some directories. It follows loadNames.
+func (t *tree) viewEntries(
+	ctx context.Context, groups []backup.Group, of func(file.Ino) bool, read func() error,
+) error {
+	entries := machineRows(func(key []byte) bool {
+		dir, _, isEntry := data.EntryRow(key)
+		return isEntry && of(dir)
+	})
+	entries.past = data.PastEntries
+	shards, err := t.load(ctx, "reading names", groups, entries)
 	if err != nil {
 		return err
 	}
 	defer t.closeShards()
-	return t.viewSettled(shards, func() error { return t.walk(ctx) })
+	return t.viewSettled(shards, read)
 }
 
-// loadNames reads the names of all data groups, and sets layout and unsettled.
-func (t *tree) loadNames(ctx context.Context) ([]*shard, error) {
-	groups, names := t.groupsOfKind(dc.KindData), machineRows(data.NameRow)
+// loadNames reads the entries with some names from all data groups, and sets layout and unsettled.
+func (t *tree) loadNames(ctx context.Context, wanted func(name []byte) bool) ([]*shard, error) {
+	groups, names := t.groupsOfKind(dc.KindData), machineRows(func(key []byte) bool {
+		_, name, isEntry := data.EntryRow(key)
+		return data.NameRow(key) && (!isEntry || wanted(name))
+	})
 	if len(groups) == 1 { // then nothing is in another group, or on its way to one
 		names.past = data.PastEntries
 	}
@@ -151,36 +220,19 @@ func (t *tree) reader(ino file.Ino) (storage.Reader, error) {
 
 func (t *tree) shownPath(name string) string { return path.Join("/dc/data", t.path, name) }
 
-func (t *tree) walk(ctx context.Context) error {
-	top := &command.DataDentry{Ino: uint64(file.Root), Type: file.Dir}
-	for name := range strings.FieldsFuncSeq(t.path, func(r rune) bool { return r == '/' }) {
-		rd, err := t.reader(file.Ino(top.Ino))
-		if err != nil {
+// addChildren adds the entries of the directories of one level.
+func (t *tree) addChildren(ctx context.Context, depth int) error {
+	for _, dir := range t.levels[depth] {
+		rd, err := t.reader(dir.ino)
+		if err = cmp.Or(err, ctx.Err()); err != nil {
 			return err
 		}
-		if top.Type != file.Dir {
-			return dc.Errorf(dc.NotDir, "", t.shownPath(""),
-				"in the backup, what comes before %q is no directory; symbolic links are not followed", name)
-		}
-		var found bool
-		if top, found = data.Child(rd, file.Ino(top.Ino), name); !found {
-			return t.notFound(t.shownPath(""))
-		}
-	}
-	t.add(top, ".", 0)
-	for depth := 0; depth < len(t.levels); depth++ {
-		for _, dir := range t.levels[depth] {
-			rd, err := t.reader(dir.ino)
-			if err = cmp.Or(err, ctx.Err()); err != nil {
-				return err
+		for name, entry := range data.Children(rd, dir.ino) {
+			if name == "" || name == "." || name == ".." || strings.Contains(name, "/") {
+				t.fail(dir.names[0], fmt.Sprintf("lacks its entry %q, which is not a valid name", name))
+				continue
 			}
-			for name, entry := range data.Children(rd, dir.ino) {
-				if name == "" || name == "." || name == ".." || strings.Contains(name, "/") {
-					t.fail(dir.names[0], fmt.Sprintf("lacks its entry %q, which is not a valid name", name))
-					continue
-				}
-				t.add(entry, path.Join(dir.names[0], name), depth+1)
-			}
+			t.add(entry, path.Join(dir.names[0], name), depth+1)
 		}
 	}
 	return nil
@@ -210,8 +262,7 @@ func (t *tree) add(entry *command.DataDentry, name string, depth int) {
 type inode struct {
 	*item
 	*command.DataInode
-	extents []file.Extent
-	xattrs  []xattr
+	xattrs []xattr
 }
 
 type xattr struct {
@@ -227,11 +278,6 @@ func (t *tree) inode(it *item) (*inode, error) {
 	in := &inode{item: it}
 	if in.DataInode, err = data.Inode(rd, it.ino); err != nil || (in.Mode&file.TypeMask == file.Dir) != it.dir {
 		return nil, t.inconsistent("%s has no inode of its type", t.shownPath(it.names[0]))
-	}
-	for from := int64(0); from < in.Size; {
-		var page []file.Extent
-		page, from = data.Extents(rd, in.DataInode, from, math.MaxInt)
-		in.extents = append(in.extents, page...)
 	}
 	root := &command.DataCaller{}
 	names, err := data.Xattrs(rd, root, it.ino)

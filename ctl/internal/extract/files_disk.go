@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io/fs"
 	"net/url"
+	"os"
 	"path/filepath"
 
 	"missingos/storage/machine/data"
@@ -29,4 +30,26 @@ func (w *writer) markDisk(in *inode, path string) error {
 		return nil
 	}
 	return w.withoutAttribute(in, err)
+}
+
+// markMissingDisks puts a note in the place of each image that was left out. In an empty directory, a job would format
+// a new disk.
+func (w *writer) markMissingDisks() error {
+	const text = "dcctl backup restore has left out the image of this disk. Restore it from another backup or with " +
+		"--salvage,\nor remove this file to start with an empty disk.\n"
+	for _, name := range w.images {
+		path := w.staging.path(name)
+		if _, err := os.Lstat(path); err == nil || w.failures.covers(filepath.Dir(name)) {
+			continue
+		}
+		f, err := os.OpenFile(path+".missing", os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
+		if err == nil {
+			_, err = f.WriteString(text)
+			err = errors.Join(err, f.Close())
+		}
+		if err != nil && !concernsOneFile(err) {
+			return err
+		}
+	}
+	return nil
 }

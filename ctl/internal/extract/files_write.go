@@ -6,18 +6,17 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/backup"
-	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
@@ -29,13 +28,16 @@ type writer struct {
 	*tree
 	to       string
 	staging  *stagingDir
-	blocks   *backup.BlockSet
 	progress *backup.Progress
 	owners   map[uint32]bool
+	images   []string // the names of disks' images
 	losses   losses
 	result   Result
 
-	madeNames, madeBytes atomic.Int64
+	madeNames, madeBytes, openFiles atomic.Int64
+
+	mu       sync.Mutex
+	salvaged []Salvaged
 }
 
 // write creates the directories from the top down, and then the files. The directories get their attributes last and
@@ -45,7 +47,12 @@ func (t *tree) write(ctx context.Context, to string) (_ Result, err error) {
 	if len(t.levels) > 0 {
 		w.result.Kind = "directory"
 	}
-	files, err := w.survey(ctx)
+	pieces, err := t.newSorter(byFrame)
+	if err != nil {
+		return Result{}, err
+	}
+	defer pieces.close()
+	blockless, err := w.plan(ctx, pieces)
 	if err != nil {
 		return Result{}, err
 	}
@@ -60,7 +67,13 @@ func (t *tree) write(ctx context.Context, to string) (_ Result, err error) {
 			return Result{}, err
 		}
 	}
-	if err := w.each(ctx, files, w.makeFile); err != nil {
+	if err := w.each(ctx, blockless, w.writeBlockless); err != nil {
+		return Result{}, err
+	}
+	if err := w.writeFrames(ctx, pieces); err != nil {
+		return Result{}, err
+	}
+	if err := w.markMissingDisks(); err != nil {
 		return Result{}, err
 	}
 	for _, dirs := range slices.Backward(t.levels) {
@@ -70,60 +83,9 @@ func (t *tree) write(ctx context.Context, to string) (_ Result, err error) {
 	}
 	w.result.Count, w.result.Bytes = w.madeNames.Load(), w.madeBytes.Load()
 	w.result.Notes, w.result.FailedFiles = w.losses.notes(), w.failures.sorted()
+	slices.SortFunc(w.salvaged, func(a, b Salvaged) int { return cmp.Compare(a.Path, b.Path) })
+	w.result.SalvagedFiles = w.salvaged
 	return w.result, w.staging.publish()
-}
-
-// survey finds the blocks, and lists the items other than directories of which the backup has all. They are in the
-// order of their creation, which is about that of their blocks.
-func (w *writer) survey(ctx context.Context) (files []*item, err error) {
-	w.phase("finding blocks")
-	wanted, blocksOf := map[file.BlockID]bool{}, map[file.Ino][]file.BlockID{}
-	sizes := map[file.Ino]int64{}
-	inos := slices.Sorted(maps.Keys(w.items))
-	for _, ino := range inos {
-		in, err := w.inode(w.items[ino])
-		if w.skips(w.items[ino], err) {
-			continue
-		}
-		if err = cmp.Or(err, ctx.Err()); err != nil {
-			return nil, err
-		}
-		w.owners[in.Uid], sizes[ino] = true, in.contentBytes()
-		for _, e := range in.extents {
-			if len(e.Inline) == 0 {
-				wanted[e.Block], blocksOf[ino] = true, append(blocksOf[ino], e.Block)
-			}
-		}
-	}
-	if w.blocks, err = w.backup.FindBlocks(ctx, wanted); err != nil {
-		return nil, err
-	}
-	for _, ino := range inos {
-		it := w.items[ino]
-		if slices.ContainsFunc(blocksOf[ino], func(id file.BlockID) bool { return !w.blocks.Has(id) }) {
-			for _, name := range it.names {
-				w.result.MissingFiles = append(w.result.MissingFiles, w.shownPath(name))
-			}
-			continue
-		}
-		if w.result.Count, w.result.Bytes = w.result.Count+int64(len(it.names)), w.result.Bytes+sizes[ino]; !it.dir {
-			files = append(files, it)
-		}
-	}
-	if w.result.Count == 0 {
-		return nil, dc.Errorf(dc.NotFound, "", w.shownPath(""),
-			"backup %s lacks some of its blocks; try an earlier one with --backup", w.backup.ID)
-	}
-	return files, nil
-}
-
-// contentBytes leaves out holes.
-func (in *inode) contentBytes() int64 {
-	n := int64(len(in.Inline))
-	for _, e := range in.extents {
-		n += e.Len
-	}
-	return min(n, in.Size)
 }
 
 // each reads the rows of items in this goroutine, and passes them to step in others.
@@ -138,18 +100,20 @@ func (w *writer) each(ctx context.Context, items []*item, step func(context.Cont
 		if err != nil || running.Err() != nil {
 			return cmp.Or(steps.Wait(), err, ctx.Err())
 		}
-		steps.Go(func() error {
-			err := step(running, in, w.staging.path(in.names[0]))
-			if w.skips(it, err) {
-				return nil
-			}
-			if e, ok := errors.AsType[*fs.PathError](err); ok && w.staging.contains(e.Path) {
-				e.Path = filepath.Join(w.to, in.names[0])
-			}
-			return err
-		})
+		steps.Go(func() error { return w.outcome(it, step(running, in, w.staging.path(in.names[0]))) })
 	}
 	return steps.Wait()
+}
+
+// outcome takes the result of a step for an item, and returns an error only if the restore cannot go on.
+func (w *writer) outcome(it *item, err error) error {
+	if w.skips(it, err) {
+		return nil
+	}
+	if e, ok := errors.AsType[*fs.PathError](err); ok && w.staging.contains(e.Path) {
+		e.Path = filepath.Join(w.to, it.names[0])
+	}
+	return err
 }
 
 func (w *writer) makeDir(_ context.Context, in *inode, path string) error {
@@ -166,19 +130,11 @@ func (w *writer) finishDir(_ context.Context, in *inode, path string) error {
 	return w.setAttributes(in, path)
 }
 
-// makeFile creates a file under the first of its names that the target accepts, and links the others to that.
-func (w *writer) makeFile(ctx context.Context, in *inode, path string) error {
-	err := w.create(ctx, in, path)
-	for concernsOneFile(err) && len(in.names) > 1 {
-		w.leaveOut(err, in.names[0])
-		in.names, path = in.names[1:], w.staging.path(in.names[1])
-		err = w.create(ctx, in, path)
-	}
-	if err != nil {
-		return err
-	}
+// finishFile gives a file that has its content its other names and its attributes.
+func (w *writer) finishFile(in *inode, path string) error {
 	w.madeNames.Add(1)
-	w.madeBytes.Add(in.contentBytes())
+	w.madeBytes.Add(in.bytes)
+	w.noteSalvaged(in)
 	for _, name := range in.names[1:] {
 		switch err := os.Link(path, w.staging.path(name)); {
 		case concernsOneFile(err):
@@ -198,74 +154,7 @@ func (w *writer) makeFile(ctx context.Context, in *inode, path string) error {
 	return w.setAttributes(in, path)
 }
 
-func (w *writer) create(ctx context.Context, in *inode, path string) error {
-	switch kind := in.Mode & file.TypeMask; kind {
-	case unix.S_IFREG:
-		return w.writeContent(ctx, in, path)
-	case unix.S_IFLNK:
-		return os.Symlink(string(in.Target), path)
-	default:
-		return syscall("mknod", path, func() error { return unix.Mknod(path, kind|0o600, int(in.Rdev)) })
-	}
-}
-
-// writeContent writes the inline run, and the extents on top of it. What neither covers stays a hole.
-func (w *writer) writeContent(ctx context.Context, in *inode, path string) (err error) {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return err
-	}
-	defer func() {
-		if err = cmp.Or(err, f.Close()); !concernsOneFile(err) {
-			return
-		}
-		if failure := os.Remove(path); failure != nil { // a part of a file must never be published
-			err = fmt.Errorf("%v, and then %v", err, failure)
-		}
-	}()
-	var end int64
-	write := func(content []byte, at int64) error {
-		if content = content[:max(min(int64(len(content)), in.Size-at), 0)]; len(content) == 0 {
-			return nil
-		}
-		n, err := f.WriteAt(content, at)
-		end = max(end, at+int64(n))
-		w.progress.Done.Add(int64(n))
-		return cmp.Or(err, ctx.Err())
-	}
-	if err := write(in.Inline, in.InlineOff); err != nil {
-		return err
-	}
-	for _, e := range in.extents {
-		content, err := w.content(ctx, e)
-		if err == nil {
-			err = write(content, e.Off)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	if end < in.Size {
-		err = f.Truncate(in.Size)
-	}
-	return cmp.Or(err, f.Sync())
-}
-
-func (w *writer) content(ctx context.Context, e file.Extent) ([]byte, error) {
-	if len(e.Inline) > 0 {
-		return e.Inline, nil
-	}
-	block, err := w.blocks.Read(ctx, e.Block)
-	if err != nil {
-		return nil, err
-	}
-	if e.BlockOff < 0 || e.Len < 0 || e.BlockOff+e.Len > int64(len(block)) {
-		return nil, w.inconsistent("an extent lies outside block %s", e.Block)
-	}
-	return block[e.BlockOff : e.BlockOff+e.Len], nil
-}
-
-// setAttributes sets the owner first, since that clears set-id bits and capabilities. What this user or the filesystem
+// setAttributes sets the owners first, since that clears set-id bits and capabilities. What this user or the filesystem
 // cannot set is noted.
 func (w *writer) setAttributes(in *inode, path string) error {
 	mode := in.Mode &^ file.TypeMask
@@ -276,6 +165,9 @@ func (w *writer) setAttributes(in *inode, path string) error {
 		} else if err := w.withoutAttribute(in, err); err != nil {
 			return err
 		}
+	}
+	if err := w.setImageOwner(in, path); err != nil {
+		return err
 	}
 	for _, x := range in.xattrs {
 		err := syscall(fmt.Sprintf("setxattr %q", x.name), path, func() error {
@@ -292,9 +184,6 @@ func (w *writer) setAttributes(in *inode, path string) error {
 			return err
 		}
 	}
-	if in.ImageUid != 0 || in.ImageGid != 0 {
-		w.lose(in, "the owners that files have inside images")
-	}
 	if in.Mode&file.TypeMask != unix.S_IFLNK {
 		err := syscall("chmod", path, func() error { return unix.Chmod(path, mode) })
 		if err := w.withoutAttribute(in, err); err != nil {
@@ -305,6 +194,28 @@ func (w *writer) setAttributes(in *inode, path string) error {
 	return w.withoutAttribute(in, syscall("utimensat", path, func() error {
 		return unix.UtimesNanoAt(unix.AT_FDCWD, path, times, unix.AT_SYMLINK_NOFOLLOW)
 	}))
+}
+
+// setImageOwner restores the user and group that a file has in containers (file.ImageOwner).
+func (w *writer) setImageOwner(in *inode, path string) error {
+	if in.ImageUid == 0 && in.ImageGid == 0 {
+		return nil
+	}
+	const name = "system.dc.image-owner"
+	owner := imageID(in.ImageUid) + ":" + imageID(in.ImageGid)
+	err := syscall("setxattr "+name, path, func() error { return unix.Lsetxattr(path, name, []byte(owner), 0) })
+	if refused(err) {
+		w.lose(in, "the owners that files have inside images")
+		return nil
+	}
+	return w.withoutAttribute(in, err)
+}
+
+func imageID(recorded uint32) string {
+	if recorded == 0 {
+		return ""
+	}
+	return fmt.Sprint(recorded - 1)
 }
 
 // refused tells what this user may not do, or the filesystem cannot.

@@ -19,8 +19,6 @@ import (
 	"missingos/storage/machine/meta"
 )
 
-const scratchPrefix = "dcctl-restore-"
-
 // A Phase announces a step, and returns where to count its bytes.
 type Phase func(doing string) *backup.Progress
 
@@ -35,6 +33,8 @@ type Result struct {
 	MissingFiles []string `json:"missing_files,omitempty"`
 	// FailedFiles were left out for other reasons, or lack attributes.
 	FailedFiles []Failure `json:"failed_files,omitempty"`
+	// SalvagedFiles have holes in place of missing or damaged blocks.
+	SalvagedFiles []Salvaged `json:"salvaged_files,omitempty"`
 }
 
 func (r *Result) note(format string, args ...any) {
@@ -46,40 +46,22 @@ type Source struct {
 	backup  *backup.Backup
 	rows    func(context.Context, dc.GroupID, func(cut.Row) error) error // of the backup, or of a live cut
 	phase   Phase
-	scratch *os.File // locked while it is in use
+	scratch *scratchDir
 	made    int
 	open    []*shard
 }
 
 // Open makes a scratch directory in tempDir, and removes those that killed runs have left.
 func Open(b *backup.Backup, tempDir string, phase Phase) (*Source, error) {
-	removeAbandoned(tempDir)
-	dir, err := os.MkdirTemp(tempDir, scratchPrefix)
+	scratch, err := makeScratch(tempDir)
 	if err != nil {
-		return nil, fmt.Errorf("%w; set TMPDIR to a directory for the backup's rows", err)
+		return nil, err
 	}
-	scratch, err := os.Open(dir)
+	cache, err := scratch.open("rows", os.O_RDWR|os.O_CREATE)
 	if err != nil {
-		return nil, errors.Join(err, os.Remove(dir))
+		return nil, errors.Join(err, scratch.remove())
 	}
-	_ = unix.Flock(int(scratch.Fd()), unix.LOCK_EX) // where that fails, so does the attempt of removeAbandoned
-	return &Source{backup: b, rows: b.Rows, phase: phase, scratch: scratch}, nil
-}
-
-func removeAbandoned(tempDir string) {
-	paths, _ := filepath.Glob(filepath.Join(tempDir, scratchPrefix+"*"))
-	for _, path := range paths {
-		dir, err := openOwnDir(unix.AT_FDCWD, path, path)
-		if err != nil {
-			continue
-		}
-		// An empty one may be new, and not locked yet.
-		names, _ := dir.Readdirnames(1)
-		if len(names) > 0 && unix.Flock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB) == nil {
-			_ = os.RemoveAll(path) // the next run tries again
-		}
-		dir.Close()
-	}
+	return &Source{backup: b, rows: b.Cached(cache, scratch.cacheBytes()).Rows, phase: phase, scratch: scratch}, nil
 }
 
 // openOwnDir opens a directory that only this user can enter. name is relative to at, and path is for messages.
@@ -106,7 +88,7 @@ func openOwnDir(at int, name, path string) (*os.File, error) {
 // Close removes the scratch directory.
 func (s *Source) Close() error {
 	s.closeShards()
-	return errors.Join(os.RemoveAll(s.scratch.Name()), s.scratch.Close())
+	return s.scratch.remove()
 }
 
 // A shard has some rows of a group.
@@ -162,12 +144,10 @@ func (s *Source) load(ctx context.Context, doing string, groups []backup.Group, 
 			return err
 		}
 		s.made++
-		dir := filepath.Join(s.scratch.Name(), fmt.Sprint(s.made))
+		dir := filepath.Join(s.scratch.path, fmt.Sprint(s.made))
 		err := storage.Import(ctx, dir, storage.Mark{Index: g.Index, Term: g.Term}, g.Clock, selected)
-		if errors.Is(err, unix.ENOSPC) || errors.Is(err, dc.NoSpace) {
-			return nil, fmt.Errorf("%w; set TMPDIR to a directory with more free space", err)
-		} else if err != nil {
-			return nil, err
+		if err != nil {
+			return nil, adviseOnSpace(err)
 		}
 		e, err := edit.Open(dir, g.Clock)
 		if err != nil {

@@ -65,10 +65,11 @@ func OpenSubtree(ctx context.Context, from backup.Cut, whole backup.Source, cfg 
 			s.Cut.Groups = []cut.Group{g}
 		}
 	}
-	source, err := Open(&backup.Backup{Manifest: m}, cfg.TempDir, cfg.Phase)
+	scratch, err := makeScratch(cfg.TempDir)
 	if err != nil {
 		return nil, err
 	}
+	source := &Source{backup: &backup.Backup{Manifest: m}, phase: cfg.Phase, scratch: scratch}
 	limiter := rate.Limiter{PerSecond: cfg.Rate}
 	source.rows = func(ctx context.Context, g dc.GroupID, fn func(cut.Row) error) error {
 		return whole.Rows(ctx, g, nil, func(row cut.Row) error {
@@ -86,7 +87,7 @@ func OpenSubtree(ctx context.Context, from backup.Cut, whole backup.Source, cfg 
 func (s *Subtree) Close() error { return s.tree.Close() }
 
 func (s *Subtree) load(ctx context.Context) (err error) {
-	if s.names, err = s.tree.loadNames(ctx); err != nil {
+	if s.names, err = s.tree.loadNames(ctx, func([]byte) bool { return true }); err != nil {
 		return err
 	}
 	if err := s.tree.viewSettled(s.names, func() error { return s.walk(ctx) }); err != nil {

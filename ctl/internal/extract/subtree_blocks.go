@@ -21,7 +21,9 @@ import (
 // the backup has zeros in their place.
 type usedBlock struct {
 	cut.Block
-	listed   bool // by the cut
+	listed bool // by the cut
+	// ofDisk blocks are stored whole. An image shares blocks only with its clones, so their other bytes were its own.
+	ofDisk   bool
 	ranges   []byteRange
 	storedID file.BlockID
 }
@@ -68,6 +70,7 @@ func (s *Subtree) addExtents(rd storage.Reader, ino file.Ino) error {
 			used := byteRange{int(e.BlockOff), int(e.BlockOff + e.Len)}
 			b := cmp.Or(s.blocks[e.Block], &usedBlock{Block: cut.Block{ID: e.Block, Size: used.to, Optional: true}})
 			s.blocks[e.Block], b.ranges = b, append(b.ranges, used)
+			b.ofDisk = b.ofDisk || in.Disk != nil
 		}
 	}
 	return nil
@@ -86,7 +89,7 @@ func (b *usedBlock) chooseID() {
 		}
 	}
 	b.ranges, b.storedID = merged, b.ID
-	if merged[0] == (byteRange{0, b.Size}) {
+	if b.ofDisk || merged[0] == (byteRange{0, b.Size}) {
 		return
 	}
 	text := b.ID.Bytes()

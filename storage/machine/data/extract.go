@@ -24,6 +24,14 @@ func NameRow(k []byte) bool {
 	return kind == kindDentry || kind == kindShare || kind == kindDecided
 }
 
+// EntryRow gives the directory and the name of a row that is a directory entry. name is a part of k.
+func EntryRow(k []byte) (dir file.Ino, name []byte, ok bool) {
+	if kindOf(k) != kindDentry || len(k) < prefixBytes+8 {
+		return 0, nil, false
+	}
+	return inoIn(k), k[prefixBytes+8:], true
+}
+
 // PastEntries tells whether a key comes after those of all directory entries.
 func PastEntries(k []byte) bool { return kindOf(k) > kindDentry }
 
