@@ -6,9 +6,10 @@
 // Counters are also incremented under flock(2), through the descriptor that holds the lock: no two acknowledged increments may have
 // written the same number, whatever happened to the holders' nodes.
 //
-// Another test cuts the power of all three nodes at once while files are written; it takes root, for a loop device and a mount namespace.
+// Other tests cut the power of all nodes at once while files are written, and during coding, splits and writes to a
+// volume's disk. They take root, for loop devices and a mount namespace.
 //
-// Both also run with `writeback on`, beside tests that a node's crash then leaves a prefix of its changes.
+// Faults and cuts also run with `writeback on`, beside tests that a node's crash then leaves a prefix of its changes.
 //
 // A test has four rounds of faults from a fixed seed. DC_LONG=1 draws a new seed, runs for minutes, and cuts the
 // power more often. DC_CHAOS_TIME says for how long, DC_CHAOS_SEED repeats a schedule of faults (not the interleaving),

@@ -8,7 +8,6 @@ import (
 	"io"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -27,35 +26,27 @@ const (
 	dbPages   = 256
 )
 
-// All nodes have their directories on one ext4 in a file, which is shut down under them without its journal or its page cache being written.
+// Each node has its directory on an ext4 in a file, which is shut down under it.
 func TestWhatWasSyncedOutlivesAPowerCutOfAllNodes(t *testing.T) {
 	cuts := 4 // one for each habit, and one for all together
 	if long {
 		cuts = 16
 	}
 	if inOwnMounts(t) {
-		c, d := newClusterOnDisk(t)
-		writeAmongPowerCuts(t, c, d, cuts)
+		c, m := newClusterOnDisks(t, nodes)
+		writeAmongPowerCuts(t, c, m, cuts)
 	}
 }
 
-func newClusterOnDisk(t *testing.T) (*cluster, *disk) {
-	d := newDisk(t)
-	t.Setenv("TMPDIR", d.dir)
-	return newCluster(t), d
-}
-
-func writeAmongPowerCuts(t *testing.T, c *cluster, d *disk, cuts int) {
+func writeAmongPowerCuts(t *testing.T, c *cluster, m *machines, cuts int) {
 	var users []*user
 	for n := 1; n <= nodes; n++ {
 		u := &user{name: fmt.Sprint("data/chaos/", n), logs: map[string]int{}, writeBack: c.writeBack}
 		dir := filepath.Join(c.Mount(n), u.name)
 		must(t, os.MkdirAll(dir, 0o755))
-		must(t, write(dir+"/db", os.O_CREATE, true, func(f *os.File) error { _, err := f.Write(bytes.Repeat(stamped(0, pageBytes), dbPages)); return err }))
-		must(t, write(dir+"/current", os.O_CREATE, true, func(f *os.File) error { _, err := f.Write(stamped(0, lengthOf(0))); return err }))
+		u.begin(t, dir)
 		users = append(users, u)
 	}
-	d.sync(t) // the programs are there too
 	for cut := range cuts {
 		for i, u := range users {
 			must(t, u.beginLogs(filepath.Join(c.Mount(i+1), u.name)))
@@ -83,7 +74,7 @@ func writeAmongPowerCuts(t *testing.T, c *cluster, d *disk, cuts int) {
 		}
 		time.Sleep(time.Duration(random.IntN(1500)) * time.Millisecond)
 		c.countDeferred(t)
-		c.cutPower(t, d, func() { off.Store(true); writing.Wait() })
+		c.cutPower(t, m, func() { off.Store(true); writing.Wait() })
 		t.Logf("cut %d, after %d changes", cut, done.Load())
 		c.healed(t, []string{"data"})
 		for i, u := range users {
@@ -110,25 +101,6 @@ func (c *cluster) pid(t *testing.T, node int) (pid int) {
 	_, err = fmt.Sscan(string(text), &pid)
 	must(t, err)
 	return pid
-}
-
-// cutPower ends the disk and the daemons, calls ended, and boots.
-func (c *cluster) cutPower(t *testing.T, d *disk, ended func()) {
-	var pids [nodes]int
-	for i := range pids {
-		pids[i] = c.pid(t, i+1)
-	}
-	d.shutDown(t)
-	for _, pid := range pids {
-		_ = unix.Kill(pid, unix.SIGKILL) // it may have ended by itself
-	}
-	ended()
-	detachFUSE(t)
-	d.unmount(t)
-	d.boot(t)
-	if out, err := c.Dcctl("local", "up"); err != nil {
-		t.Fatalf("local up: %v\n%s\n%s", err, out, c.state())
-	}
 }
 
 // stamped gives n bytes that begin with a number and follow from it.
@@ -162,6 +134,16 @@ func write(path string, flags int, synced bool, fill func(*os.File) error) error
 		err = f.Sync()
 	}
 	return errors.Join(err, f.Close())
+}
+
+// create writes a file and syncs it.
+func create(path string, content []byte) error {
+	return write(path, os.O_CREATE, true, func(f *os.File) error { _, err := f.Write(content); return err })
+}
+
+func (u *user) begin(t *testing.T, dir string) {
+	must(t, create(dir+"/db", bytes.Repeat(stamped(0, pageBytes), dbPages)))
+	must(t, create(dir+"/current", stamped(0, lengthOf(0))))
 }
 
 func (u *user) overwrite(dir string) error {
@@ -256,7 +238,7 @@ func inOwnMounts(t *testing.T) bool {
 	if _, err := os.Stat("/dev/loop-control"); err != nil || os.Geteuid() != 0 {
 		t.Skip("it takes root and loop devices")
 	}
-	need.Program(t, "mkfs.ext4")
+	need.Program(t, "mkfs.ext4", "e2fsck", "losetup")
 	if !inSeededProcess(t, unix.CLONE_NEWNS) {
 		return false
 	}
@@ -270,57 +252,6 @@ func detachFUSE(t *testing.T) {
 	for line := range strings.Lines(string(mounts)) {
 		if f := strings.Fields(line); strings.HasPrefix(f[2], "fuse.") {
 			_ = unix.Unmount(f[1], unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW) // it may be gone
-		}
-	}
-}
-
-// A disk is an ext4 in a file, and the id of the boot that daemons see.
-type disk struct{ image, dir, bootID string }
-
-func newDisk(t *testing.T) *disk {
-	top, err := os.MkdirTemp("", "dc-") // short, for the sake of sockets
-	must(t, err)
-	t.Cleanup(func() { _ = os.RemoveAll(top) })
-	d := &disk{image: top + "/image", dir: top + "/d", bootID: top + "/boot"}
-	must(t, errors.Join(os.Mkdir(d.dir, 0o755), os.WriteFile(d.bootID, nil, 0o644)))
-	must(t, unix.Mount(d.bootID, "/proc/sys/kernel/random/boot_id", "", unix.MS_BIND, ""))
-	runProgram(t, "mkfs.ext4", "-q", d.image, "4G")
-	d.boot(t)
-	t.Cleanup(func() { _ = unix.Unmount(d.dir, unix.MNT_DETACH) })
-	return d
-}
-
-func runProgram(t *testing.T, program string, args ...string) {
-	if out, err := exec.Command(program, args...).CombinedOutput(); err != nil {
-		t.Fatalf("%s: %v\n%s", program, err, out)
-	}
-}
-
-func (d *disk) boot(t *testing.T) {
-	must(t, os.WriteFile(d.bootID, fmt.Appendln(nil, rand.Uint64()), 0o644))
-	runProgram(t, "mount", "-o", "loop", d.image, d.dir)
-}
-
-func (d *disk) sync(t *testing.T) { d.control(t, unix.Syncfs) }
-
-func (d *disk) shutDown(t *testing.T) {
-	const shutDown, noLogFlush = 0x8004587d, 2 // EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH
-	d.control(t, func(fd int) error { return unix.IoctlSetPointerInt(fd, shutDown, noLogFlush) })
-}
-
-func (d *disk) control(t *testing.T, do func(fd int) error) {
-	f, err := os.Open(d.dir)
-	must(t, err)
-	defer f.Close()
-	must(t, do(int(f.Fd())))
-}
-
-// unmount waits for the daemons to be gone.
-func (d *disk) unmount(t *testing.T) {
-	for deadline := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
-		if err := unix.Unmount(d.dir, 0); !errors.Is(err, unix.EBUSY) || time.Now().After(deadline) {
-			must(t, err)
-			return
 		}
 	}
 }

@@ -35,13 +35,13 @@ func TestPowerCutsWithWriteBack(t *testing.T) {
 	if !inOwnMounts(t) {
 		return
 	}
-	c, d := newClusterOnDisk(t)
+	c, m := newClusterOnDisks(t, nodes)
 	c.useWriteBack(t)
-	writeAmongPowerCuts(t, c, d, 4)
+	writeAmongPowerCuts(t, c, m, 4)
 	c.inOneAndThreeGroups(t, 2, func(int) {
 		loads := []*load{c.newLoad(t, 1), c.newLoad(t, 2), c.newLoad(t, 3)}
 		start(t, loads...)
-		c.cutPower(t, d, func() {
+		c.cutPower(t, m, func() {
 			for _, l := range loads {
 				_ = l.stop() // its mount is gone
 			}
