@@ -176,7 +176,7 @@ func (s *Service) compact(ctx context.Context, r replica.Replica, c *command.Dat
 	ctx, cancel := context.WithTimeout(ctx, compactTimeout)
 	defer cancel()
 	bytes, err := gather(ctx, s.cfg.Compact.Blocks, ino, stretch)
-	if dc.KindOf(err) == dc.NotFound { // overwritten meanwhile, or lost, of which the care for blocks tells
+	if kind := dc.KindOf(err); kind == dc.NotFound || kind == dc.Corrupt { // overwritten meanwhile, or left to repair
 		return nil
 	} else if err != nil {
 		return err

@@ -140,3 +140,23 @@ func TestEachSnapshotOrBackupOfADatabaseCostsAboutItsChanges(t *testing.T) {
 		})
 	}
 }
+
+func TestCompactionGoesOnAfterADamagedBlock(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDatabase(t, 12*dc.MiB)
+		short, err := d.c.Client(1).WriteBlock(as(t, 1), d.ino, noise(1, dc.MiB))
+		d.must(err)
+		short.Bytes = 2 * dc.MiB
+		_, err = d.c.Client(1).Commit(as(t, 1), file.Commit{
+			Ino: d.ino, Blocks: []file.Location{short}, Pieces: []file.Piece{{Len: 2 * dc.MiB, Block: short.Block}},
+		})
+		d.must(err)
+		for range 6 {
+			d.update()
+		}
+		last := slices.DeleteFunc(d.extents(), func(e file.Extent) bool { return e.Off < 8*dc.MiB })
+		if len(last) > 256 {
+			t.Errorf("the last third has %d extents", len(last))
+		}
+	})
+}
