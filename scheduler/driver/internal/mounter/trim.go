@@ -1,6 +1,7 @@
 package mounter
 
 import (
+	"cmp"
 	"context"
 	"math/rand/v2"
 	"os"
@@ -13,7 +14,9 @@ import (
 const (
 	trimEvery = 10 * time.Second
 	// lastTrimFor bounds how long the trim before an unmount delays the next holder, who does the rest.
-	lastTrimFor = 5 * time.Second
+	// The groups that this mount has changed get lastChangedFor before that, since there may be no next holder.
+	lastTrimFor    = 5 * time.Second
+	lastChangedFor = 15 * time.Second
 )
 
 // A trimmer gives the space of deleted files back to the cluster. The kernel remembers for each block group whether
@@ -22,11 +25,16 @@ type trimmer struct {
 	fs   *filesystem
 	stop context.CancelFunc
 	done chan struct{}
+
+	seen    []groupState
+	changed map[int]bool // groups, since the mount
 }
 
 func startTrimmer(fs *filesystem) *trimmer {
 	ctx, stop := context.WithCancel(context.Background())
-	t := &trimmer{fs: fs, stop: stop, done: make(chan struct{})}
+	t := &trimmer{fs: fs, stop: stop, done: make(chan struct{}), changed: map[int]bool{}}
+	size, _ := fs.imageBytes()
+	t.seen, _ = readGroupStates(fs.device, size)
 	go func() {
 		defer close(t.done)
 		// Blocks become free just after the journal's write, so there is one more pass after the last.
@@ -41,19 +49,50 @@ func startTrimmer(fs *filesystem) *trimmer {
 	return t
 }
 
-// pass begins at a random block group, so that short mounts of a large disk reach all of them in time.
+// trimChanged trims the groups in which this mount may have freed blocks, and returns the size of a group.
+func (t *trimmer) trimChanged(ctx context.Context) (bytesEach int64) {
+	size, _ := t.fs.imageBytes() // 0 if the disk has failed
+	now, bytesEach := readGroupStates(t.fs.device, size)
+	for g, state := range now {
+		if g < len(t.seen) && state != t.seen[g] || g >= len(t.seen) && !state.unused {
+			t.changed[g] = true
+		}
+	}
+	t.seen = now
+	for g := range t.changed {
+		if ctx.Err() == nil {
+			_ = Trim(t.fs.top, int64(g)*bytesEach, bytesEach) // as in pass
+		}
+	}
+	return bytesEach
+}
+
+// pass trims all groups, which can take minutes, and the changed ones first and in between. It begins at a random one,
+// so that short mounts of a large disk reach all in time. Unused ones come last: only e2fsck makes one of a used one.
 func (t *trimmer) pass(ctx context.Context) {
 	size, _ := t.fs.imageBytes() // 0 if the disk has failed
-	groups := (size + groupBytes - 1) / groupBytes
+	each, changedAt := cmp.Or(t.trimChanged(ctx), groupBytes), time.Now()
+	groups := (size + each - 1) / each
 	first := rand.Int64N(groups + 1)
-	for i := int64(0); i < groups && ctx.Err() == nil; i++ {
-		_ = Trim(t.fs.top, (first+i)%groups*groupBytes, groupBytes) // the file system may end before its image
+	for _, unused := range []bool{false, true} {
+		for i := int64(0); i < groups && ctx.Err() == nil; i++ {
+			if g := (first + i) % groups; unused == (g < int64(len(t.seen)) && t.seen[g].unused) {
+				_ = Trim(t.fs.top, g*each, each) // the file system may end before its image
+			}
+			if time.Since(changedAt) > trimEvery {
+				t.trimChanged(ctx)
+				changedAt = time.Now()
+			}
+		}
 	}
 }
 
 func (t *trimmer) finish() {
 	t.stop()
 	<-t.done
+	first, cancelFirst := context.WithTimeout(context.Background(), lastChangedFor)
+	defer cancelFirst()
+	t.trimChanged(first)
 	ctx, cancel := context.WithTimeout(context.Background(), lastTrimFor)
 	defer cancel()
 	t.pass(ctx)
