@@ -300,3 +300,17 @@ func TestAFullDiskLooksBeyondManyEntriesThatFreeNothing(t *testing.T) {
 		t.Errorf("%d entries are left in the trash, want %d", left, links)
 	}
 }
+
+func TestAFullDiskSparesAnOpenFileInTheTrashUntilItIsClosed(t *testing.T) {
+	t.Parallel()
+	a, large := smallDisk(t), pattern(40*dc.MiB)
+	write(t, a+"/open", large)
+	f, err := os.Open(a + "/open")
+	check(t, err)
+	check(t, os.Remove(a+"/open"))
+	wantErr(t, os.WriteFile(a+"/new", []byte(large), 0o644), unix.ENOSPC)
+	wantTrash(t, a, "open")
+	check(t, f.Close())
+	writeWhenThereIsRoom(t, a+"/new", pattern(25*dc.MiB))
+	wantTrash(t, a, "")
+}
