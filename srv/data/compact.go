@@ -131,18 +131,39 @@ func (s *Service) compactTurn(ctx context.Context, r replica.Replica, p *pass) e
 		p.at = stretch.Extents[n-1].End()
 		if copies {
 			p.extents += n - stretch.Joints
-			return s.compact(ctx, r, &command.DataCompact{Ino: uint64(p.ino)}, stretch)
+			return s.compactInPass(ctx, r, p, stretch)
 		}
 		p.extents += n
 	}
 	return nil
 }
 
+// compactInPass copies a stretch. On full stores the pass goes on with those that free space, in the reserve for that.
+func (s *Service) compactInPass(ctx context.Context, r replica.Replica, p *pass, stretch data.Stretch) error {
+	if freesSpace(stretch) {
+		ctx = file.WithReserve(ctx, file.ShrinkReserve)
+	}
+	err := s.compact(ctx, r, &command.DataCompact{Ino: uint64(p.ino)}, stretch)
+	if dc.KindOf(err) != dc.NoSpace {
+		return err
+	}
+	p.spentBytes, p.full = 0, true
+	if !freesSpace(stretch) {
+		return nil
+	}
+	p.postponed = true // no write may come to begin another pass
+	return err
+}
+
+func freesSpace(s data.Stretch) bool { return !s.InSnapshot && s.Dead >= max(s.Bytes/2, worthDead) }
+
 // decide tells whether to copy the next stretch, or pauses the pass before it. The old blocks of a kept file stay in a
 // snapshot or backup, so no more of it is copied than is written
 // (docs/design/blocks.md#files-with-snapshots-or-backups).
 func (p *pass) decide(s data.Stretch, kept bool) (copies bool) {
 	switch {
+	case p.full && !freesSpace(s):
+		return false
 	case !worthCopying(s, p.busy || kept):
 		p.postponed = p.postponed || !kept && worthCopying(s, false)
 		return false

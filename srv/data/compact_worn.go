@@ -66,7 +66,8 @@ type pass struct {
 	done    bool
 
 	busy      bool // the file, as of this turn
-	postponed bool // a stretch was left only because of that
+	postponed bool // a stretch was left only because of that, or of full stores
+	full      bool // the stores have refused a copy
 
 	first      bool  // of this leader; it never pauses
 	inDebt     bool  // the file's credit is negative, as of this turn
