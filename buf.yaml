@@ -17,5 +17,6 @@ modules:
   - path: srv/dc/restorepb
   - path: srv/svc/svcpb
   - path: srv/internal/etcd/queuepb
+  - path: srv/internal/disksync/syncpb
 lint:
   use: [STANDARD]

@@ -30,7 +30,8 @@ func volumeCommands() []*Command {
 			Noun: "volume", Verb: "rm", Args: "VOLUME...", Short: "remove volumes that no task holds",
 			Long: "VOLUME is a name in that column of `dcctl volume ls`. The files of a disk or an exclusive volume " +
 				"stay in /dc/data; remove them with rm. The files of a local volume are deleted, and its task may " +
-				"then start on any node.\nWith plain tools: echo rm VOLUME > /dc/jobs/.dc/volumes.ctl",
+				"then start on any node. A task that waits for a missing source gets an empty one.\n" +
+				"With plain tools: echo rm VOLUME > /dc/jobs/.dc/volumes.ctl",
 			Example: "dcctl volume rm /dc/data/vol/db-0\ndcctl volume rm web/0/cache",
 			Run:     removeVolumes,
 		},

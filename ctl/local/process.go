@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -134,10 +135,28 @@ func (c *Cluster) Kill(ctx context.Context, n int) error {
 // Stop ends node n's daemon cleanly: SIGTERM.
 func (c *Cluster) Stop(ctx context.Context, n int) error {
 	closeInherited(ctx)
-	if err := c.signal(n, syscall.SIGTERM); err != nil {
+	return c.stopWith(ctx, n, func() error { return c.signal(n, syscall.SIGTERM) })
+}
+
+// stopWith signals a daemon and waits for its end, also for longer than usual while it syncs disks.
+func (c *Cluster) stopWith(ctx context.Context, n int, signal func() error) error {
+	log, _ := os.Open(c.LogFile(n)) // without it, only the usual time
+	defer log.Close()
+	_, _ = log.Seek(0, io.SeekEnd)
+	if err := signal(); err != nil {
 		return err
 	}
-	return c.waitGone(ctx, n)
+	for {
+		err := c.waitGone(ctx, n)
+		news, _ := io.ReadAll(log)
+		if bytes.Contains(news, []byte("could not sync a disk")) {
+			c.say("node %d could not sync a disk, so its last writes are lost; see %s", n, c.LogFile(n))
+		}
+		if err == nil || ctx.Err() != nil || !bytes.Contains(news, []byte("still syncing disks")) {
+			return err
+		}
+		c.say("node %d is syncing disks", n)
+	}
 }
 
 // Pause stops node n's daemon where it is, as a stalled machine would; Resume lets it go on.
@@ -203,9 +222,8 @@ func (c *Cluster) stopNode(ctx context.Context, n int) error {
 	if !ok {
 		return nil
 	}
-	_ = syscall.Kill(pid, syscall.SIGCONT) // a paused daemon cannot hear
-	_ = syscall.Kill(pid, syscall.SIGINT)  // with its tasks
-	if err := c.waitGone(ctx, n); err == nil {
+	_ = syscall.Kill(pid, syscall.SIGCONT)                                                    // a paused daemon cannot hear
+	if c.stopWith(ctx, n, func() error { return syscall.Kill(pid, syscall.SIGINT) }) == nil { // with its tasks
 		c.say("node %d stopped", n)
 		return nil
 	}

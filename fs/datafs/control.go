@@ -133,7 +133,7 @@ func (f *FS) ctl(key string, dir file.Ino, who dc.Principal) synth.File {
 		commands[i].Unaudited = a.name == "clone" || a.name == "remove-tree" // they are cp -r and rm -r
 	}
 	return synth.Ctl(key, synth.CtlSpec{
-		Path: ".dc/ctl", WholeLines: true, Commands: commands, Long: "clone rollback",
+		Path: ".dc/ctl", WholeLines: true, Commands: commands, Long: "clone rollback snapshot",
 		Settings: func(ctx context.Context) ([]byte, error) { return f.showSettings(ctx, dir, commands) },
 		Locate:   func(ctx context.Context) string { return f.ctlPath(ctx, dir) },
 	})

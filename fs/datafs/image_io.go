@@ -50,6 +50,9 @@ func (i *Image) checkHeld() error {
 	if d := i.Attr().Disk; !d.Image || d.Token > i.token {
 		return dc.Errorf(dc.Stale, "", "", "it has another holder by now")
 	}
+	if i.Attr().Nlink == 0 {
+		return dc.Errorf(dc.Stale, "", "", "its image has been removed")
+	}
 	return nil
 }
 

@@ -235,6 +235,9 @@ func (f *FS) prepareMove(ctx context.Context, from, to renameEnd, flags uint32) 
 	if err := f.publishForRename(ctx, from.dir, from.name); err != nil || flags&unix.RENAME_NOREPLACE != 0 {
 		return err
 	}
+	if err := f.checkNotMounted(ctx, to.dir, to.name); err != nil {
+		return err
+	}
 	if err := f.replicateReplacing(ctx, from, to); err != nil {
 		return err
 	}

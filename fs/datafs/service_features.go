@@ -13,6 +13,7 @@ type features struct {
 	cloner       TreeCloner
 	configurer   Configurer
 	disks        diskMarker
+	diskSyncer   diskSyncer
 	extents      extentChecker
 	failures     failureLister
 	flusher      flusher
@@ -47,6 +48,7 @@ func featuresOf(s Service) (f features) {
 	f.cloner, _ = s.(TreeCloner)
 	f.configurer, _ = s.(Configurer)
 	f.disks, _ = s.(diskMarker)
+	f.diskSyncer, _ = s.(diskSyncer)
 	f.extents, _ = s.(extentChecker)
 	f.failures, _ = s.(failureLister)
 	f.flusher, _ = s.(flusher)

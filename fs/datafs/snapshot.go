@@ -27,11 +27,19 @@ func (f *FS) publishDirty(ctx context.Context) error {
 	return unlessRefused(f.publishFiles(ctx, dirty))
 }
 
+// takeSnapshot runs the command snapshot. Its ctx has no deadline.
 func (f *FS) takeSnapshot(ctx context.Context, dir file.Ino, args []string) error {
 	service, name, err := f.snapshotArgs(args)
 	if err != nil {
 		return err
 	}
+	if disks := f.diskSyncer; disks != nil {
+		if err := disks.SyncDisks(ctx, dir); err != nil {
+			return err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+	defer cancel()
 	if err := f.publishDirty(ctx); err != nil {
 		return err
 	}

@@ -181,6 +181,9 @@ func (f *FS) replacing(ctx context.Context, in *fuse.RenameIn, newName string) (
 
 // unlink removes a name or an empty directory, into the trash if there is one.
 func (f *FS) unlink(ctx context.Context, dir file.Ino, name string, rmdir bool) (gone file.Ino, err error) {
+	if err := f.checkNotMounted(ctx, dir, name); err != nil {
+		return 0, err
+	}
 	discarding, err := f.discarding(ctx, dir, dir)
 	if err != nil {
 		return 0, err

@@ -74,6 +74,7 @@ type Agent struct {
 	parsed   atomic.Pointer[driver.Task]
 	queued   atomic.Int32            // tasks that are being started, or wait for it
 	informed atomic.Bool             // orders have come
+	leaving  atomic.Bool             // see Leave
 	renewal  atomic.Pointer[renewal] // the last that the leader began
 
 	// Of the goroutine that follows the orders.
@@ -113,6 +114,9 @@ func Start(cfg Config) *Agent {
 	}
 	return a
 }
+
+// Leave comes before tasks are killed for a final stop. Close reports their loss, so that they are not placed here again.
+func (a *Agent) Leave() { a.leaving.Store(true) }
 
 // Close ends the agent while the cluster can still be reached. With keep, tasks go on under a long lease, for the next daemon; else they are killed, and may run
 // elsewhere at once.

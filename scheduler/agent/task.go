@@ -112,7 +112,7 @@ func (t *task) run(ctx context.Context) {
 	if end == nil {
 		end = t.watch(ctx, s)
 	}
-	if ctx.Err() != nil {
+	if ctx.Err() != nil || t.agent.leaving.Load() && end.GetWhat() == work.Outcome_LOST {
 		return
 	}
 	if holds {

@@ -114,6 +114,18 @@ func (d *Driver) MeasureDiskUse(report func(source string, sizeBytes, usedBytes,
 	}
 }
 
+// SyncDisks makes durable what was written to some images, or with nil to all, before the first call with an id. pending
+// says that ctx has ended first. A nil Driver has no disks.
+func (d *Driver) SyncDisks(ctx context.Context, id uint64, images []uint64) (found, pending bool, _ error) {
+	if d == nil {
+		return false, false, nil
+	}
+	return d.disks.SyncMounted(ctx, id, images)
+}
+
+// StopDisks syncs all disks before the daemon stops. For a final stop it first kills their tasks.
+func (d *Driver) StopDisks(ctx context.Context, final bool) error { return d.disks.Stop(ctx, final) }
+
 // openDisk mounts a disk on this node unless another task has, and tells the shim to take it.
 func (p *Process) openDisk(ctx context.Context, v jobspec.Volume, found *work.Volume) error {
 	d, t := p.driver, p.Task()

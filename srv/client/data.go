@@ -37,6 +37,8 @@ type DataConfig struct {
 	Clock func() time.Duration
 	// Worker says that this node is a worker. It needs no Store, and reads blocks as the principal of ctx.
 	Worker bool
+	// SyncDisks, if set, does the work of [Data.SyncDisks].
+	SyncDisks func(ctx context.Context, top file.Ino) error
 }
 
 // Data is the client of /dc/data: metadata on the leaders of the data groups, blocks on the nodes. Close waits for writes to slow replicas.

@@ -75,6 +75,9 @@ func (d *Data) CloneTree(ctx context.Context, c file.TreeClone) (err error) {
 	} else {
 		source, snapshot, err = d.findSource(ctx, c.Base, c.Source)
 	}
+	if err == nil && snapshot == 0 && (source.IsDir() || source.Disk.Node != 0) {
+		err = d.SyncDisks(ctx, source.Ino)
+	}
 	if err != nil {
 		return dc.Wrap(err, "clone", c.Source)
 	}

@@ -43,3 +43,12 @@ func (d *Data) changeDisk(ctx context.Context, c *command.DataDiskChange) (file.
 	own.End(out, err, nil)
 	return out.GetAttr().FileAttr(), err
 }
+
+// SyncDisks returns when the images in a tree have all that tasks wrote to their disks before the call. That takes as
+// long as there is to write, so ctx should have no deadline.
+func (d *Data) SyncDisks(ctx context.Context, top file.Ino) error {
+	if d.cfg.SyncDisks == nil {
+		return nil
+	}
+	return d.cfg.SyncDisks(ctx, top)
+}

@@ -101,6 +101,16 @@ func (j *Jobs) HeldVolumes(ctx context.Context) (held []*work.Volume, _ error) {
 	}
 }
 
+// NeededDisk is [Jobs.HeldVolumes] for the disk in one directory. It returns nil if that is free, or all its holders
+// have been told to stop.
+func (j *Jobs) NeededDisk(ctx context.Context, dir uint64) (*work.Volume, error) {
+	r, err := queryJobs(ctx, j, dcpb.JobsClient.Volumes, &dcpb.JobsQuery{Name: "needed", From: dir})
+	if err != nil || len(r.Volumes) == 0 || r.Volumes[0].Image == 0 { // a leader of 0.14 lists exclusive volumes
+		return nil, err
+	}
+	return r.Volumes[0], nil
+}
+
 // LocalVolumes is [Jobs.Volumes] for local volumes, from an id on.
 func (j *Jobs) LocalVolumes(ctx context.Context, from uint64) ([]*work.LocalVolume, error) {
 	if j.c.cfg.Formats.Check(dc.Format013) != nil {

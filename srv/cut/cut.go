@@ -19,6 +19,8 @@ const (
 	KeepAlive = 5 * time.Second
 	// callTimeout is longer than the node keeps trying, so it only ends calls to a node that hangs.
 	callTimeout = 2 * time.Minute
+	// takeTimeout also allows for the sync of mounted disks.
+	takeTimeout = callTimeout + 5*time.Minute
 )
 
 // largeReply admits a whole block, which is more than gRPC's default limit.
@@ -59,7 +61,7 @@ type Cut struct {
 // minute. The cut lasts until it is closed or the process ends; ctx only limits Take itself.
 func Take(ctx context.Context, cc grpc.ClientConnInterface) (*Cut, error) {
 	life, end := context.WithCancel(context.WithoutCancel(ctx))
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	ctx, cancel := context.WithTimeout(ctx, takeTimeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, end)()
 	c := &Cut{client: cutpb.NewBackupClient(cc), release: make(chan dc.GroupID), end: end, ended: life.Done()}

@@ -21,6 +21,7 @@ import (
 
 // snapshotClient is what clones and schedules need of [Groups]. client.Data is one.
 type snapshotClient interface {
+	SyncDisks(ctx context.Context, top file.Ino) error
 	TakeSnapshot(ctx context.Context, s file.Snapshot) (file.Snapshot, error)
 	DropSnapshot(ctx context.Context, dir file.Ino, name string) error
 	Snapshots(ctx context.Context, dir file.Ino) ([]file.Snapshot, error)

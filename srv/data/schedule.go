@@ -122,6 +122,9 @@ func scheduleOf(view func(func(storage.Reader) error) error, dir file.Ino) (plan
 
 // takeTurn takes a snapshot unless the present interval has one, and then drops the oldest scheduled ones.
 func (s *Service) takeTurn(ctx context.Context, r replica.Replica, plan schedule, now time.Time) error {
+	if err := s.snapshots().SyncDisks(asSystem(ctx), plan.dir); err != nil && ctx.Err() == nil {
+		s.cfg.Log.Warn("a scheduled snapshot may lack the last writes to a disk", "inode", plan.dir, "err", err)
+	}
 	ctx, cancel := context.WithTimeout(asSystem(ctx), dc.OpTimeout)
 	defer cancel()
 	// A deposed leader must not act on a schedule that has been changed since.

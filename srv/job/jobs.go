@@ -245,6 +245,9 @@ func (s *Service) Control(ctx context.Context, r *dcpb.JobsControlRequest) (*dcp
 	}
 	defer release()
 	_, err = t.do(ctx, rpc.RequestID(r.Header), &command.JobsCommand{Uid: p.UID, Op: &command.JobsCommand_Control{Control: r.Control}})
+	if err == nil {
+		t.releaseStopped(ctx, r.Control.Job)
+	}
 	if spec != nil && spec.Host {
 		s.cfg.auditHost(p, j.Name, err)
 	}

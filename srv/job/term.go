@@ -52,7 +52,8 @@ type term struct {
 
 	scratches map[uint64]scratch // by job
 
-	volumeWaits map[uint64]volumeWait // by fencing token
+	volumeWaits    map[uint64]volumeWait // by fencing token
+	missingSources atomic.Pointer[[]*command.JobsSource]
 
 	judgedBy *policy.Rules
 	unjudged map[uint64]struct{} // the jobs that have changed since they were judged by those rules
@@ -90,6 +91,7 @@ func (t *term) run(ctx context.Context) error {
 	wg.Go(func() { t.leadBreakpoints(ctx) })
 	wg.Go(func() { t.followRules(ctx) })
 	wg.Go(func() { t.sweepVolumes(ctx) })
+	wg.Go(func() { t.watchSources(ctx) })
 	wg.Wait()
 	return context.Cause(ctx)
 }

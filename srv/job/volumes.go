@@ -27,6 +27,8 @@ import (
 type Files struct {
 	// Resolve finds or creates a source, and the image of a disk, as ctx's principal.
 	Resolve func(context.Context, work.Source) (*work.Volume, error)
+	// Find, if set, looks at a source as this node's daemon, and creates nothing.
+	Find func(ctx context.Context, path string) (FoundSource, error)
 	// RaiseFences returns when every data group refuses the tokens below these.
 	RaiseFences func(context.Context, []dc.Fence) error
 	// RollingBack, if set, tells whether a rollback is changing a volume.
@@ -129,6 +131,9 @@ func (t *term) volumeRequestLocked(node uint64, r *dcpb.JobsOpenVolumesRequest) 
 }
 
 func (t *term) openVolumes(ctx context.Context, q *volumeRequest) ([]*work.Volume, error) {
+	if err := t.awaitSources(ctx, q); err != nil {
+		return nil, err
+	}
 	all, err := t.resolveVolumes(ctx, q)
 	if err != nil {
 		return nil, err
@@ -136,7 +141,11 @@ func (t *term) openVolumes(ctx context.Context, q *volumeRequest) ([]*work.Volum
 	var earlier []*work.Volume
 	take := &command.JobsVolumes{} // all at once, so that no task holds one while it waits for another
 	for i, v := range all {
-		switch source := q.sources[i]; {
+		source := q.sources[i]
+		if (source.Disk || source.Exclusive) && t.cfg.expectsSources() {
+			take.ExpectSources = append(take.ExpectSources, expectation(source.Path, v))
+		}
+		switch {
 		case source.Disk:
 			record, err := t.awaitDisk(ctx, q, i, v)
 			if err != nil {
@@ -270,6 +279,9 @@ func (s *Service) Volumes(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsVol
 	if q.Name == "disks" {
 		return s.listDisks(ctx, q)
 	}
+	if q.Name == "needed" {
+		return s.listNeeded(ctx, q)
+	}
 	if q.Name == "held" {
 		return s.listHeld(ctx, q)
 	}
@@ -313,6 +325,7 @@ func (s *Service) RemoveVolume(ctx context.Context, r *dcpb.JobsRemoveVolumeRequ
 		return &dcpb.JobsText{}, t.removeLocal(ctx, p, string(r.Path))
 	}
 	var found, disks []*work.Volume // several, if directories were replaced
+	var sources []*command.JobsSource
 	err = t.replica.View(ctx, func(rd storage.Reader) (err error) {
 		if disks, err = s.cfg.removableDisks(rd, p, string(r.Path)); err != nil {
 			return err
@@ -328,13 +341,19 @@ func (s *Service) RemoveVolume(ctx context.Context, r *dcpb.JobsRemoveVolumeRequ
 				return dc.Errorf(dc.Busy, op, string(r.Path), "%s holds it; stop that job first", describeHolder(v))
 			}
 		}
-		if len(found)+len(disks) == 0 {
+		if sources, err = s.cfg.removableSources(rd, p, string(r.Path)); err != nil {
+			return err
+		}
+		if len(found)+len(disks)+len(sources) == 0 {
 			return dc.Errorf(dc.NotFound, op, string(r.Path), "there is no such volume; see dcctl volume ls")
 		}
 		return nil
 	})
 	if err == nil {
 		err = t.forgetDisks(ctx, disks)
+	}
+	if err == nil {
+		err = t.releaseSources(ctx, sources)
 	}
 	if err != nil {
 		return nil, err

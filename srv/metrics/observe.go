@@ -104,6 +104,7 @@ func (ob *observer) observe(ctx context.Context) *observation {
 	ob.blockStore(ctx, o)
 	ob.disks(o)
 	ob.volumes(o)
+	ob.missingVolumes(o)
 	ob.tasks.observe(o, ob.cfg.Tasks(), last.dropped)
 	ob.replicas(ctx, o)
 	ob.checkQuotas(ctx, o)

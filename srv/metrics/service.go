@@ -40,6 +40,8 @@ type Config struct {
 	Quotas QuotaSources
 	// Files is /dc/data, where sealed blocks are copied to.
 	Files segment.Files
+	// MissingSources reports the volumes that have left their place while they were held. It is optional.
+	MissingSources func(report func(source, advice string))
 	// RuleStore is /dc/data on a full member, for rule files and receivers. Without it there are none.
 	RuleStore alerting.Files
 }

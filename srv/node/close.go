@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
+	"missingos/srv/dc/retry"
 )
 
 // A phase is one step of Close. Within a phase, what was opened last is closed first.
@@ -53,6 +55,29 @@ func (n *Node) Close(ctx context.Context) error {
 		errs = append(errs, join(ctx, &n.loops))
 	})
 	return errors.Join(errs...)
+}
+
+// prepareStopTimeout is below TimeoutStopSec of the systemd unit.
+const prepareStopTimeout = 9 * time.Minute
+
+// prepareStop runs the trees' PrepareStop, the last first. `dcctl local` looks for its two messages in the log.
+func (n *Node) prepareStop() (err error) {
+	ctx, cancel := context.WithTimeout(dc.WithPrincipal(context.Background(), dc.System(n.id.Node)), prepareStopTimeout)
+	defer cancel()
+	n.loops.Go(func() {
+		for retry.Sleep(ctx, dc.OpTimeout/2) {
+			n.log.Info("still syncing disks")
+		}
+	})
+	for _, t := range slices.Backward(n.trees.opened) {
+		if t.PrepareStop != nil {
+			err = errors.Join(err, t.PrepareStop(ctx))
+		}
+	}
+	if err != nil {
+		n.log.Error("could not sync a disk, so its last writes are lost", "err", err)
+	}
+	return err
 }
 
 // join waits for goroutines.

@@ -482,6 +482,8 @@ func Run(ctx context.Context, cfg Config) error {
 		n.keepTasks = errors.Is(context.Cause(ctx), ErrRestart)
 		n.keeping.unmountUnused = n.cfg.UnmountUnused
 		n.log.Info("stopping", "tasks_stay", n.keepTasks)
+		stopReloads()
+		err = n.prepareStop()
 	case err = <-n.ended:
 		n.keepTasks = errors.Is(err, ErrReexec)
 	}

@@ -59,6 +59,9 @@ type Parts struct {
 	Start      func() error
 	RunMounted []Loop
 
+	// PrepareStop comes first when a signal stops the daemon, while all still works. It may take minutes, and its error
+	// says which writes could not be made durable.
+	PrepareStop func(ctx context.Context) error
 	// PrepareRestart comes before Stop if the next daemon will take over the mount, which is still served. It makes the
 	// locks that open files hold in the cluster last for dc.RestartHold. If it fails, tasks with locks are killed.
 	PrepareRestart func(ctx context.Context) error

@@ -9,12 +9,13 @@
 package command
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	work "missingos/srv/dc/work"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	work "missingos/srv/dc/work"
 )
 
 const (
@@ -390,10 +391,13 @@ type JobsVolumes struct {
 	Fenced []*work.Volume         `protobuf:"bytes,1,rep,name=fenced,proto3" json:"fenced,omitempty"` // by ino and fence: every data group refuses their holders, so they are removed
 	Take   []*work.Volume         `protobuf:"bytes,2,rep,name=take,proto3" json:"take,omitempty"`     // refused if one overlaps a record that stays
 	// These are set behind the gate of 0.14.
-	TakeDisks     []*work.Volume `protobuf:"bytes,3,rep,name=take_disks,json=takeDisks,proto3" json:"take_disks,omitempty"`       // each with one holder; refused if another holder is in its way
-	ForgetDisks   []*work.Volume `protobuf:"bytes,4,rep,name=forget_disks,json=forgetDisks,proto3" json:"forget_disks,omitempty"` // by ino and image; refused if one is held
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	TakeDisks   []*work.Volume `protobuf:"bytes,3,rep,name=take_disks,json=takeDisks,proto3" json:"take_disks,omitempty"`       // each with one holder; refused if another holder is in its way
+	ForgetDisks []*work.Volume `protobuf:"bytes,4,rep,name=forget_disks,json=forgetDisks,proto3" json:"forget_disks,omitempty"` // by ino and image; refused if one is held
+	// These are set behind the gate of 0.15.
+	ExpectSources  []*JobsSource `protobuf:"bytes,5,rep,name=expect_sources,json=expectSources,proto3" json:"expect_sources,omitempty"`
+	ReleaseSources []*JobsSource `protobuf:"bytes,6,rep,name=release_sources,json=releaseSources,proto3" json:"release_sources,omitempty"` // unless another attempt has taken one since
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *JobsVolumes) Reset() {
@@ -454,6 +458,73 @@ func (x *JobsVolumes) GetForgetDisks() []*work.Volume {
 	return nil
 }
 
+func (x *JobsVolumes) GetExpectSources() []*JobsSource {
+	if x != nil {
+		return x.ExpectSources
+	}
+	return nil
+}
+
+func (x *JobsVolumes) GetReleaseSources() []*JobsSource {
+	if x != nil {
+		return x.ReleaseSources
+	}
+	return nil
+}
+
+// A JobsSource is the source of a disk or an exclusive volume that must not be created if it is missing.
+type JobsSource struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`     // its path below /dc/data, as the spec has it
+	Volume        *work.Volume           `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"` // what that led to, and the attempt that took it last
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsSource) Reset() {
+	*x = JobsSource{}
+	mi := &file_jobs_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsSource) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsSource) ProtoMessage() {}
+
+func (x *JobsSource) ProtoReflect() protoreflect.Message {
+	mi := &file_jobs_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobsSource.ProtoReflect.Descriptor instead.
+func (*JobsSource) Descriptor() ([]byte, []int) {
+	return file_jobs_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *JobsSource) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *JobsSource) GetVolume() *work.Volume {
+	if x != nil {
+		return x.Volume
+	}
+	return nil
+}
+
 type JobsReport struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Outcomes      []*work.Outcome        `protobuf:"bytes,1,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
@@ -463,7 +534,7 @@ type JobsReport struct {
 
 func (x *JobsReport) Reset() {
 	*x = JobsReport{}
-	mi := &file_jobs_proto_msgTypes[3]
+	mi := &file_jobs_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -475,7 +546,7 @@ func (x *JobsReport) String() string {
 func (*JobsReport) ProtoMessage() {}
 
 func (x *JobsReport) ProtoReflect() protoreflect.Message {
-	mi := &file_jobs_proto_msgTypes[3]
+	mi := &file_jobs_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -488,7 +559,7 @@ func (x *JobsReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsReport.ProtoReflect.Descriptor instead.
 func (*JobsReport) Descriptor() ([]byte, []int) {
-	return file_jobs_proto_rawDescGZIP(), []int{3}
+	return file_jobs_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *JobsReport) GetOutcomes() []*work.Outcome {
@@ -507,7 +578,7 @@ type JobsExpire struct {
 
 func (x *JobsExpire) Reset() {
 	*x = JobsExpire{}
-	mi := &file_jobs_proto_msgTypes[4]
+	mi := &file_jobs_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -519,7 +590,7 @@ func (x *JobsExpire) String() string {
 func (*JobsExpire) ProtoMessage() {}
 
 func (x *JobsExpire) ProtoReflect() protoreflect.Message {
-	mi := &file_jobs_proto_msgTypes[4]
+	mi := &file_jobs_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -532,7 +603,7 @@ func (x *JobsExpire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsExpire.ProtoReflect.Descriptor instead.
 func (*JobsExpire) Descriptor() ([]byte, []int) {
-	return file_jobs_proto_rawDescGZIP(), []int{4}
+	return file_jobs_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *JobsExpire) GetNodes() []*work.Node {
@@ -553,7 +624,7 @@ type JobsResult struct {
 
 func (x *JobsResult) Reset() {
 	*x = JobsResult{}
-	mi := &file_jobs_proto_msgTypes[5]
+	mi := &file_jobs_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -565,7 +636,7 @@ func (x *JobsResult) String() string {
 func (*JobsResult) ProtoMessage() {}
 
 func (x *JobsResult) ProtoReflect() protoreflect.Message {
-	mi := &file_jobs_proto_msgTypes[5]
+	mi := &file_jobs_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -578,7 +649,7 @@ func (x *JobsResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsResult.ProtoReflect.Descriptor instead.
 func (*JobsResult) Descriptor() ([]byte, []int) {
-	return file_jobs_proto_rawDescGZIP(), []int{5}
+	return file_jobs_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *JobsResult) GetName() string {
@@ -614,7 +685,7 @@ type JobsState struct {
 
 func (x *JobsState) Reset() {
 	*x = JobsState{}
-	mi := &file_jobs_proto_msgTypes[6]
+	mi := &file_jobs_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -626,7 +697,7 @@ func (x *JobsState) String() string {
 func (*JobsState) ProtoMessage() {}
 
 func (x *JobsState) ProtoReflect() protoreflect.Message {
-	mi := &file_jobs_proto_msgTypes[6]
+	mi := &file_jobs_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -639,7 +710,7 @@ func (x *JobsState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsState.ProtoReflect.Descriptor instead.
 func (*JobsState) Descriptor() ([]byte, []int) {
-	return file_jobs_proto_rawDescGZIP(), []int{6}
+	return file_jobs_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *JobsState) GetLastJob() uint64 {
@@ -684,7 +755,7 @@ type JobsRoom struct {
 
 func (x *JobsRoom) Reset() {
 	*x = JobsRoom{}
-	mi := &file_jobs_proto_msgTypes[7]
+	mi := &file_jobs_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -696,7 +767,7 @@ func (x *JobsRoom) String() string {
 func (*JobsRoom) ProtoMessage() {}
 
 func (x *JobsRoom) ProtoReflect() protoreflect.Message {
-	mi := &file_jobs_proto_msgTypes[7]
+	mi := &file_jobs_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -709,7 +780,7 @@ func (x *JobsRoom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsRoom.ProtoReflect.Descriptor instead.
 func (*JobsRoom) Descriptor() ([]byte, []int) {
-	return file_jobs_proto_rawDescGZIP(), []int{7}
+	return file_jobs_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *JobsRoom) GetOpen() bool {
@@ -782,13 +853,19 @@ const file_jobs_proto_rawDesc = "" +
 	"\vshared_name\x18\x05 \x01(\bR\n" +
 	"sharedName\x12\x1b\n" +
 	"\tchown_job\x18\x06 \x01(\x04R\bchownJob\x12#\n" +
-	"\rchown_version\x18\a \x01(\rR\fchownVersion\"\xcb\x01\n" +
+	"\rchown_version\x18\a \x01(\rR\fchownVersion\"\xd1\x02\n" +
 	"\vJobsVolumes\x12*\n" +
 	"\x06fenced\x18\x01 \x03(\v2\x12.dc.work.v1.VolumeR\x06fenced\x12&\n" +
 	"\x04take\x18\x02 \x03(\v2\x12.dc.work.v1.VolumeR\x04take\x121\n" +
 	"\n" +
 	"take_disks\x18\x03 \x03(\v2\x12.dc.work.v1.VolumeR\ttakeDisks\x125\n" +
-	"\fforget_disks\x18\x04 \x03(\v2\x12.dc.work.v1.VolumeR\vforgetDisks\"=\n" +
+	"\fforget_disks\x18\x04 \x03(\v2\x12.dc.work.v1.VolumeR\vforgetDisks\x12@\n" +
+	"\x0eexpect_sources\x18\x05 \x03(\v2\x19.dc.command.v1.JobsSourceR\rexpectSources\x12B\n" +
+	"\x0frelease_sources\x18\x06 \x03(\v2\x19.dc.command.v1.JobsSourceR\x0ereleaseSources\"L\n" +
+	"\n" +
+	"JobsSource\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\fR\x04name\x12*\n" +
+	"\x06volume\x18\x02 \x01(\v2\x12.dc.work.v1.VolumeR\x06volume\"=\n" +
 	"\n" +
 	"JobsReport\x12/\n" +
 	"\boutcomes\x18\x01 \x03(\v2\x13.dc.work.v1.OutcomeR\boutcomes\"4\n" +
@@ -825,52 +902,59 @@ func file_jobs_proto_rawDescGZIP() []byte {
 	return file_jobs_proto_rawDescData
 }
 
-var file_jobs_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
-var file_jobs_proto_goTypes = []any{
-	(*JobsCommand)(nil),      // 0: dc.command.v1.JobsCommand
-	(*JobsSubmit)(nil),       // 1: dc.command.v1.JobsSubmit
-	(*JobsVolumes)(nil),      // 2: dc.command.v1.JobsVolumes
-	(*JobsReport)(nil),       // 3: dc.command.v1.JobsReport
-	(*JobsExpire)(nil),       // 4: dc.command.v1.JobsExpire
-	(*JobsResult)(nil),       // 5: dc.command.v1.JobsResult
-	(*JobsState)(nil),        // 6: dc.command.v1.JobsState
-	(*JobsRoom)(nil),         // 7: dc.command.v1.JobsRoom
-	(*work.Control)(nil),     // 8: dc.work.v1.Control
-	(*work.Plan)(nil),        // 9: dc.work.v1.Plan
-	(*work.Node)(nil),        // 10: dc.work.v1.Node
-	(*work.Settings)(nil),    // 11: dc.work.v1.Settings
-	(*work.LocalVolume)(nil), // 12: dc.work.v1.LocalVolume
-	(*work.Version)(nil),     // 13: dc.work.v1.Version
-	(*work.Shape)(nil),       // 14: dc.work.v1.Shape
-	(*work.Owner)(nil),       // 15: dc.work.v1.Owner
-	(*work.Volume)(nil),      // 16: dc.work.v1.Volume
-	(*work.Outcome)(nil),     // 17: dc.work.v1.Outcome
-}
+var (
+	file_jobs_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+	file_jobs_proto_goTypes  = []any{
+		(*JobsCommand)(nil),      // 0: dc.command.v1.JobsCommand
+		(*JobsSubmit)(nil),       // 1: dc.command.v1.JobsSubmit
+		(*JobsVolumes)(nil),      // 2: dc.command.v1.JobsVolumes
+		(*JobsSource)(nil),       // 3: dc.command.v1.JobsSource
+		(*JobsReport)(nil),       // 4: dc.command.v1.JobsReport
+		(*JobsExpire)(nil),       // 5: dc.command.v1.JobsExpire
+		(*JobsResult)(nil),       // 6: dc.command.v1.JobsResult
+		(*JobsState)(nil),        // 7: dc.command.v1.JobsState
+		(*JobsRoom)(nil),         // 8: dc.command.v1.JobsRoom
+		(*work.Control)(nil),     // 9: dc.work.v1.Control
+		(*work.Plan)(nil),        // 10: dc.work.v1.Plan
+		(*work.Node)(nil),        // 11: dc.work.v1.Node
+		(*work.Settings)(nil),    // 12: dc.work.v1.Settings
+		(*work.LocalVolume)(nil), // 13: dc.work.v1.LocalVolume
+		(*work.Version)(nil),     // 14: dc.work.v1.Version
+		(*work.Shape)(nil),       // 15: dc.work.v1.Shape
+		(*work.Owner)(nil),       // 16: dc.work.v1.Owner
+		(*work.Volume)(nil),      // 17: dc.work.v1.Volume
+		(*work.Outcome)(nil),     // 18: dc.work.v1.Outcome
+	}
+)
+
 var file_jobs_proto_depIdxs = []int32{
 	1,  // 0: dc.command.v1.JobsCommand.submit:type_name -> dc.command.v1.JobsSubmit
-	8,  // 1: dc.command.v1.JobsCommand.control:type_name -> dc.work.v1.Control
-	9,  // 2: dc.command.v1.JobsCommand.plan:type_name -> dc.work.v1.Plan
-	3,  // 3: dc.command.v1.JobsCommand.report:type_name -> dc.command.v1.JobsReport
-	10, // 4: dc.command.v1.JobsCommand.register:type_name -> dc.work.v1.Node
-	4,  // 5: dc.command.v1.JobsCommand.expire:type_name -> dc.command.v1.JobsExpire
-	11, // 6: dc.command.v1.JobsCommand.configure:type_name -> dc.work.v1.Settings
+	9,  // 1: dc.command.v1.JobsCommand.control:type_name -> dc.work.v1.Control
+	10, // 2: dc.command.v1.JobsCommand.plan:type_name -> dc.work.v1.Plan
+	4,  // 3: dc.command.v1.JobsCommand.report:type_name -> dc.command.v1.JobsReport
+	11, // 4: dc.command.v1.JobsCommand.register:type_name -> dc.work.v1.Node
+	5,  // 5: dc.command.v1.JobsCommand.expire:type_name -> dc.command.v1.JobsExpire
+	12, // 6: dc.command.v1.JobsCommand.configure:type_name -> dc.work.v1.Settings
 	1,  // 7: dc.command.v1.JobsCommand.upgrade:type_name -> dc.command.v1.JobsSubmit
 	2,  // 8: dc.command.v1.JobsCommand.volumes:type_name -> dc.command.v1.JobsVolumes
-	12, // 9: dc.command.v1.JobsCommand.local:type_name -> dc.work.v1.LocalVolume
-	13, // 10: dc.command.v1.JobsSubmit.version:type_name -> dc.work.v1.Version
-	14, // 11: dc.command.v1.JobsSubmit.shape:type_name -> dc.work.v1.Shape
-	15, // 12: dc.command.v1.JobsSubmit.owner:type_name -> dc.work.v1.Owner
-	16, // 13: dc.command.v1.JobsVolumes.fenced:type_name -> dc.work.v1.Volume
-	16, // 14: dc.command.v1.JobsVolumes.take:type_name -> dc.work.v1.Volume
-	16, // 15: dc.command.v1.JobsVolumes.take_disks:type_name -> dc.work.v1.Volume
-	16, // 16: dc.command.v1.JobsVolumes.forget_disks:type_name -> dc.work.v1.Volume
-	17, // 17: dc.command.v1.JobsReport.outcomes:type_name -> dc.work.v1.Outcome
-	10, // 18: dc.command.v1.JobsExpire.nodes:type_name -> dc.work.v1.Node
-	19, // [19:19] is the sub-list for method output_type
-	19, // [19:19] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	13, // 9: dc.command.v1.JobsCommand.local:type_name -> dc.work.v1.LocalVolume
+	14, // 10: dc.command.v1.JobsSubmit.version:type_name -> dc.work.v1.Version
+	15, // 11: dc.command.v1.JobsSubmit.shape:type_name -> dc.work.v1.Shape
+	16, // 12: dc.command.v1.JobsSubmit.owner:type_name -> dc.work.v1.Owner
+	17, // 13: dc.command.v1.JobsVolumes.fenced:type_name -> dc.work.v1.Volume
+	17, // 14: dc.command.v1.JobsVolumes.take:type_name -> dc.work.v1.Volume
+	17, // 15: dc.command.v1.JobsVolumes.take_disks:type_name -> dc.work.v1.Volume
+	17, // 16: dc.command.v1.JobsVolumes.forget_disks:type_name -> dc.work.v1.Volume
+	3,  // 17: dc.command.v1.JobsVolumes.expect_sources:type_name -> dc.command.v1.JobsSource
+	3,  // 18: dc.command.v1.JobsVolumes.release_sources:type_name -> dc.command.v1.JobsSource
+	17, // 19: dc.command.v1.JobsSource.volume:type_name -> dc.work.v1.Volume
+	18, // 20: dc.command.v1.JobsReport.outcomes:type_name -> dc.work.v1.Outcome
+	11, // 21: dc.command.v1.JobsExpire.nodes:type_name -> dc.work.v1.Node
+	22, // [22:22] is the sub-list for method output_type
+	22, // [22:22] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_jobs_proto_init() }
@@ -898,7 +982,7 @@ func file_jobs_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_jobs_proto_rawDesc), len(file_jobs_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

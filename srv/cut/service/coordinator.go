@@ -13,6 +13,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
+	"missingos/srv/internal/disksync"
 	"missingos/srv/tree"
 )
 
@@ -67,6 +68,9 @@ func (c *Coordinator) Take(stream grpc.BidiStreamingServer[cutpb.TakeRequest, cu
 			"run `dcctl backup restore-blocks DEST` first")
 	}
 	ctx, id := stream.Context(), rand.Uint64()|1
+	if err := disksync.Below(dc.WithPrincipal(ctx, dc.System(c.env.Node)), c.env, file.Root); err != nil {
+		return err
+	}
 	defer c.close(context.WithoutCancel(ctx), id)
 	cut, err := c.makeCut(ctx, id)
 	if err != nil {

@@ -72,6 +72,8 @@ type set struct {
 
 	writeback *writeback.Cache // data, as the mount uses it
 
+	missingSources func(report func(source, advice string))
+
 	frontends []*frontend.Frontend
 
 	registry *svc.Service // made by the jobs tree, on whose leader it runs
@@ -108,6 +110,7 @@ func Trees(settings Settings, core Core) []tree.Tree {
 		b.etcdTree(),
 		b.listenersTree(),
 		b.jobsTree(),
+		b.diskSyncTree(),
 		b.backupJobsTree(),
 		b.svcTree(),
 		b.procTree(),

@@ -13,9 +13,11 @@ import (
 	"missingos/srv/data/maintain"
 	"missingos/srv/data/writeback"
 	"missingos/srv/dc"
+	"missingos/srv/dc/file"
 	"missingos/srv/dc/work"
 	"missingos/srv/internal/blockcache"
 	"missingos/srv/internal/disks"
+	"missingos/srv/internal/disksync"
 	"missingos/srv/replica"
 	"missingos/srv/tree"
 )
@@ -33,6 +35,7 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 	}
 	cfg := client.DataConfig{
 		Nodes: env.Writable, Worker: env.Worker,
+		SyncDisks: func(ctx context.Context, top file.Ino) error { return disksync.Below(ctx, env, top) },
 		Domain: func(id dc.NodeID) (zone, rack string) {
 			n, _ := env.Directory.Member(id)
 			return n.Labels["zone"], n.Labels["rack"]

@@ -48,7 +48,7 @@ func (b *set) jobsTree() tree.Tree {
 				}, ok
 			},
 		})
-		b.breakpoints.Service = service
+		b.breakpoints.Service, b.missingSources = service, service.MissingSources
 		kind := service.Kind()
 		files := jobfs.NewTree(b.jobs, outputs, jobfs.Users{UID: users.UID, Administers: func(p dc.Principal) bool {
 			return p.Job == "" && env.Auth.Rules().Decide(p, dc.VerbAdmin, "jobs", false).Allow
@@ -74,6 +74,9 @@ func (b *set) volumeFiles(env *tree.Env) job.Files {
 	return job.Files{
 		Resolve: func(ctx context.Context, s work.Source) (*work.Volume, error) {
 			return b.resolveVolume(ctx, env.Node, s)
+		},
+		Find: func(ctx context.Context, path string) (job.FoundSource, error) {
+			return b.findSource(dc.WithPrincipal(ctx, dc.System(env.Node)), path)
 		},
 		StatImage: func(ctx context.Context, image file.Ino) (file.Attr, error) {
 			// Asking for access keeps the answer from coming out of the cache.
@@ -153,6 +156,13 @@ func (b *set) tasksTree() tree.Tree {
 				b.dataFS.TasksAdopted()
 				leases.Serve(running)
 				return nil
+			},
+			PrepareStop: func(ctx context.Context) error {
+				final := env.Ending() != tree.Restarting
+				if final {
+					running.Leave()
+				}
+				return b.tasks.StopDisks(ctx, final)
 			},
 			Stop: func(ctx context.Context) error {
 				running.Close(ctx, env.Ending() == tree.Restarting)

@@ -7,6 +7,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/work"
+	"missingos/srv/job"
 )
 
 // resolveVolume finds or creates the source of a volume, and the image of a disk, for the job in ctx.
@@ -34,6 +35,25 @@ func (b *set) resolveVolume(ctx context.Context, node dc.NodeID, s work.Source) 
 	v.Image, v.DiskBytes, v.UsedBytes = uint64(image.Ino), image.Size, image.Allocated
 	v.Untrusted = image.Disk.Untrusted
 	return v, nil
+}
+
+// findSource looks at a source and creates nothing.
+func (b *set) findSource(ctx context.Context, path string) (found job.FoundSource, _ error) {
+	a, err := b.files.Stat(ctx, path)
+	if errors.Is(err, dc.NotFound) || errors.Is(err, dc.NotDir) || errors.Is(err, dc.Invalid) {
+		return found, nil
+	}
+	if found.Ino = uint64(a.Ino); err != nil || !a.IsDir() {
+		return found, err
+	}
+	image, err := b.data.Lookup(ctx, a.Ino, file.DiskImage)
+	if !errors.Is(err, dc.NotFound) {
+		found.Image, found.Empty = uint64(image.Ino), image.Disk.New
+		return found, err
+	}
+	first, err := b.data.List(ctx, a.Ino, "", 1)
+	found.Empty = len(first) == 0
+	return found, err
 }
 
 // checkNoDisk refuses a directory that holds a disk. A database would not find its files there, and start empty.

@@ -13,6 +13,8 @@ import (
 func (b *set) metricsTree() tree.Tree {
 	return tree.Tree{Name: "metrics", Open: func(env *tree.Env) (tree.Parts, error) {
 		service, err := metrics.New(metrics.Config{
+			MissingSources: b.missingSources,
+
 			Settings: b.settings.Metrics, Env: env, Files: b.stash, Tasks: b.measuredTasks, Disks: b.store.Disks,
 			RuleStore: b.files, VolumeUse: b.tasks.MeasureDiskUse,
 			Quotas: metrics.QuotaSources{

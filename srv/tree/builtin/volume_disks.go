@@ -6,6 +6,7 @@ import (
 	"missingos/scheduler/driver"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/internal/disksync"
 	"missingos/srv/tree"
 )
 
@@ -27,4 +28,15 @@ func (b *set) volumeDisks(env *tree.Env) driver.DiskConfig {
 		},
 		Inherited: env.Inherited, Handover: env.Handover,
 	}
+}
+
+// diskSyncTree syncs disks for other nodes. It uses the jobs tree, and has no directory.
+func (b *set) diskSyncTree() tree.Tree {
+	return tree.Tree{Name: "disk-sync", Open: func(env *tree.Env) (tree.Parts, error) {
+		parts := disksync.Parts(disksync.Config{Env: env, Local: b.tasks.SyncDisks, Held: b.files.HeldDisks})
+		if !env.Worker {
+			parts.PrepareStop = func(ctx context.Context) error { disksync.BeforeStop(ctx, env); return nil }
+		}
+		return parts, nil
+	}}
 }

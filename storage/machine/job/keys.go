@@ -31,6 +31,7 @@ const (
 	rowLocal    = 'K' // <uid><job name><index><name>: LocalVolume
 	rowDisk     = 'I' // <directory>: Volume
 	rowDeferred = 'P' // <job>: JobsSubmit of an update that waits for its image
+	rowSource   = 'W' // <path>: JobsSource
 	rowRemoved  = 'G' // <id>: LocalVolume that its node is to delete
 )
 

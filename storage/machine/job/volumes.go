@@ -73,6 +73,7 @@ func (s *step) volumes(c *command.JobsVolumes) error {
 		return err
 	}
 	s.changeDisks(c)
+	s.changeSources(c)
 	for _, v := range c.Fenced {
 		s.dropVolume(fenced[v.Ino])
 	}

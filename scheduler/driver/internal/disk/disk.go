@@ -25,12 +25,13 @@ var (
 
 // A Disk is one mount of an image. After a failure it is never used again; the next task makes another.
 type Disk struct {
-	set    *Set
-	source string
-	image  uint64
-	device *Device
-	ready  chan struct{} // closed when it is mounted
-	gone   chan struct{} // closed when this daemon has nothing of it left
+	set     *Set
+	source  string
+	image   uint64
+	device  *Device
+	resumed bool          // from an earlier daemon
+	ready   chan struct{} // closed when it is mounted
+	gone    chan struct{} // closed when this daemon has nothing of it left
 
 	// These are set before ready is closed.
 	token      uint64
@@ -39,12 +40,13 @@ type Disk struct {
 	server     Server
 	mounter    *process
 
-	growing sync.Mutex
+	growing, syncing sync.Mutex
 
 	// Under Set.mu.
-	users   map[string]dc.Principal // by task
-	leaving map[string]bool
-	actor   string // the task as which the device acts
+	users    map[string]dc.Principal // by task
+	leaving  map[string]bool
+	actor    string        // the task as which the device acts
+	nextSync chan struct{} // see syncLocked
 }
 
 // run is the life of a disk. start mounts it, or takes it over.
@@ -165,13 +167,17 @@ func (d *Disk) failed(cause error) {
 	if cause == errUnused || cause == errHandedOver {
 		return
 	}
+	d.killUsers()
+	d.set.cfg.Log.Warn("a disk has failed, so its tasks are ended", "source", d.source, "err", cause)
+}
+
+func (d *Disk) killUsers() {
 	d.set.mu.Lock()
 	tasks := slices.Collect(maps.Keys(d.users))
 	d.set.mu.Unlock()
 	for _, task := range tasks {
 		d.set.cfg.Kill(task)
 	}
-	d.set.cfg.Log.Warn("a disk has failed, so its tasks are ended", "source", d.source, "err", cause)
 }
 
 // grow returns a note if the disk goes on with its old size.

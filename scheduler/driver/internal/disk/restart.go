@@ -32,6 +32,7 @@ func descriptorName(image uint64, i int) string { return fmt.Sprint("disk ", ima
 
 // Close leaves the disks in next, where their calls wait for the next daemon. If next is nil, they fail.
 func (s *Set) Close(next *handover.State) {
+	s.absent.Store(true)
 	disks := s.disks()
 	left := make([]*saved, len(disks))
 	var suspending sync.WaitGroup
@@ -99,6 +100,7 @@ func closeAll(fds []int) {
 
 // Resume serves the disks that the last daemon has left, and returns their tasks. It asks no other node.
 func (s *Set) Resume(from *handover.State) (tasks []string) {
+	defer s.absent.Store(false)
 	left, _ := handover.Take[[]saved](from, savedName)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -114,7 +116,7 @@ func (s *Set) Resume(from *handover.State) (tasks []string) {
 			continue
 		}
 		d := s.addLocked(string(was.Source), was.Image, dc.Principal{})
-		d.token = was.Token
+		d.token, d.resumed = was.Token, true
 		d.connection, d.mounter = os.NewFile(uintptr(fds[0]), "/dev/fuse"), newProcess(fds[1], fds[2])
 		for task, who := range was.Users {
 			s.addUserLocked(d, task, who)

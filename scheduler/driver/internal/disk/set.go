@@ -9,6 +9,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"missingos/scheduler/driver/internal/mounter"
@@ -45,20 +46,26 @@ type Server interface {
 
 // A Set is the disks of a node. It is safe for concurrent use.
 type Set struct {
-	cfg     Config
-	running sync.WaitGroup
-	life    context.Context
-	end     context.CancelFunc
+	cfg      Config
+	running  sync.WaitGroup
+	life     context.Context
+	end      context.CancelFunc
+	stopping atomic.Bool // see Stop
+	absent   atomic.Bool // the disks are with an earlier daemon or the next one
 
-	mu      sync.Mutex
-	byImage map[uint64]*Disk
-	byTask  map[string][]*Disk // also those that have failed
+	mu       sync.Mutex
+	byImage  map[uint64]*Disk
+	byTask   map[string][]*Disk // also those that have failed
+	requests map[uint64]syncRequest
 }
 
 // NewSet returns an empty one.
 func NewSet(cfg Config) *Set {
 	life, end := context.WithCancel(context.Background())
-	return &Set{cfg: cfg, life: life, end: end, byImage: map[uint64]*Disk{}, byTask: map[string][]*Disk{}}
+	s := &Set{cfg: cfg, life: life, end: end, byImage: map[uint64]*Disk{}, byTask: map[string][]*Disk{}}
+	s.requests = map[uint64]syncRequest{}
+	s.absent.Store(true)
+	return s
 }
 
 // A Request asks for a disk that the leader has given to a task.
@@ -104,6 +111,9 @@ func (s *Set) Acquire(ctx context.Context, r Request) (_ *Disk, note string, err
 func (s *Set) join(r Request) (_ *Disk, joined bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.stopping.Load() {
+		return &Disk{}, false // which never goes
+	}
 	d := s.byImage[r.Image]
 	if d == nil {
 		d = s.addLocked(r.Source, r.Image, r.Who)

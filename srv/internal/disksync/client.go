@@ -1,0 +1,85 @@
+package disksync
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
+	"missingos/srv/dcpb"
+	"missingos/srv/internal/disksync/syncpb"
+	"missingos/srv/tree"
+)
+
+const (
+	// maxWait bounds the wait for other nodes, since a worker could say for ever that it is syncing. A kernel keeps
+	// dirty pages for 30 s.
+	maxWait = 5 * time.Minute
+	// stopSpread is how much later than this node another one may be told to stop, and still find it running.
+	stopSpread = 500 * time.Millisecond
+	askEvery   = 100 * time.Millisecond
+)
+
+// Below returns when the disks in a tree have all that was written to them before the call. It waits for a node that
+// does not answer until that has lost its tasks.
+func Below(ctx context.Context, env *tree.Env, top file.Ino) error {
+	jobs, err := env.Client.Group(dc.KindJobs)
+	if err != nil {
+		return nil // no task has run yet
+	}
+	id, began := rand.Uint64(), time.Now()
+	for answered := began; ; dc.Progress(ctx) {
+		var reply *syncpb.SyncReply
+		ask := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
+			reply, err = syncpb.NewTreeClient(cc).Sync(ctx, &syncpb.SyncRequest{Header: h, Id: id, Top: uint64(top)})
+			return err
+		}
+		once, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+		err := env.Client.Query(once, jobs, ask)
+		switch cancel(); {
+		case errors.Is(err, dc.Unsupported): // the leader runs 0.14
+			return nil
+		case err != nil:
+			return dc.Wrap(err, "sync the mounted disks", "")
+		case len(reply.Silent) == 0 && !reply.Pending:
+			return nil
+		case time.Since(began) > maxWait:
+			return dc.Errorf(dc.Unavailable, "", "", "a mounted disk has not been synced within %v", maxWait)
+		case len(reply.Silent) == 0:
+			answered = time.Now()
+		case time.Since(answered) > dc.RestartHold:
+			return dc.Errorf(dc.Unavailable, "", "", "cannot sync the disks on %s, which does not answer",
+				strings.Join(reply.Silent, ", "))
+		}
+		retry.Sleep(ctx, askEvery)
+	}
+}
+
+// BeforeStop keeps a full member running until the other nodes have synced their disks, for which they may need its
+// vote and its blocks. It needs no leader. If there are disks it asks twice, since their nodes may be about to stop too.
+func BeforeStop(ctx context.Context, env *tree.Env) {
+	ctx, cancel := context.WithTimeout(ctx, maxWait)
+	defer cancel()
+	if awaitOthers(ctx, env) && retry.Sleep(ctx, stopSpread) {
+		awaitOthers(ctx, env)
+	}
+	if ctx.Err() != nil {
+		env.Log.Warn("other nodes are still syncing their disks, and this one stops all the same")
+	}
+}
+
+func awaitOthers(ctx context.Context, env *tree.Env) (found bool) {
+	q := &syncpb.SyncRequest{Id: rand.Uint64()}
+	for {
+		reply := askNodes(ctx, env, q, func(n tree.Member) bool { return n.ID != env.Node && !n.Down })
+		if found = found || reply.Found; !reply.Pending || !retry.Sleep(ctx, askEvery) {
+			return found
+		}
+	}
+}

@@ -1,0 +1,2 @@
+// Package syncpb has the messages and services of package disksync.
+package syncpb

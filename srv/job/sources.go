@@ -1,0 +1,242 @@
+package job
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"missingos/scheduler/jobspec"
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+	"missingos/srv/dcpb"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/machine/job"
+)
+
+// The source of a disk or an exclusive volume is expected from when a task takes it, until it has been seen in its place
+// after that task's end. One that is expected is never created (docs/design/volumes.md#missing-sources).
+
+// releaseTimeout bounds how long that look delays the end of a task. watchSources does the rest.
+const releaseTimeout = 3 * time.Second
+
+// A FoundSource is what a path of /dc/data leads to. It is zero if that is nothing.
+type FoundSource struct {
+	Ino, Image uint64
+	Empty      bool // a directory without entries, or with an image that has no file system yet
+}
+
+// lacks tells whether a task that started now would get nothing in the place of v.
+func (f FoundSource) lacks(v *work.Volume) bool { return f.Ino == 0 || f.Empty && !f.is(v) }
+
+func (f FoundSource) is(v *work.Volume) bool {
+	return f.Ino == v.Ino && (v.Image == 0 || f.Image == v.Image)
+}
+
+func (c *Config) expectsSources() bool {
+	return c.Files.Find != nil && c.Formats.Check(dc.Format015) == nil
+}
+
+func sourcePath(s *command.JobsSource) string { return jobspec.DataPath + string(s.Name) }
+
+func expectation(name string, v *work.Volume) *command.JobsSource {
+	return &command.JobsSource{Name: []byte(name), Volume: &work.Volume{
+		Ino: v.Ino, Path: v.Path, Dir: v.Dir, Image: v.Image,
+		Job: v.Job, Task: v.Task, Fence: v.Fence, JobName: v.JobName, Uid: v.Uid, Node: v.Node,
+	}}
+}
+
+// sourceHeld tells whether a task holds a source, other than the attempts with some fencing tokens.
+func sourceHeld(rd storage.Reader, s *command.JobsSource, except map[uint64]bool) bool {
+	v := s.Volume
+	if job.Held(rd, v) && !except[v.Fence] {
+		return true
+	}
+	disk := job.Disk(rd, v.Ino)
+	holds := func(h *work.DiskHolder) bool { return job.Holds(rd, h) && !except[h.Fence] }
+	return string(disk.GetPath()) == string(v.Path) && slices.ContainsFunc(disk.GetHolders(), holds)
+}
+
+// anySource spares clusters without such volumes a wait for the cell's lock.
+func (t *term) anySource() (found bool) {
+	_ = t.replica.Local(func(rd storage.Reader) error { // it fails when the term has ended
+		for range job.Sources(rd) {
+			found = true
+			break
+		}
+		return nil
+	})
+	return found
+}
+
+func (t *term) expected(sources []work.Source) (all []*command.JobsSource, _ error) {
+	err := t.replica.Local(func(rd storage.Reader) error {
+		for _, source := range sources {
+			if s := job.Source(rd, source.Path); s != nil {
+				all = append(all, s)
+			}
+		}
+		return nil
+	})
+	return all, err
+}
+
+// awaitSources returns dc.Again, after a short wait, if an expected source of an attempt is missing.
+func (t *term) awaitSources(ctx context.Context, q *volumeRequest) error {
+	all, err := t.expected(q.sources)
+	for _, s := range all {
+		if found, err := t.cfg.Files.Find(ctx, string(s.Name)); err != nil {
+			return err
+		} else if !found.lacks(s.Volume) {
+			continue
+		}
+		why := fmt.Sprintf("waits for %s, which was removed or moved while a task held it: %s",
+			sourcePath(s), adviceFor(s))
+		t.noteWait(q, why)
+		t.await(ctx, nil, holdFor/2)
+		return dc.Errorf(dc.Again, "job.volumes", "", "the task %s", why)
+	}
+	return err
+}
+
+func adviceFor(s *command.JobsSource) string {
+	return "move it back, or restore it from the trash, a snapshot or a backup; to start empty, its owner runs " +
+		"`dcctl volume rm " + sourcePath(s) + "`"
+}
+
+// An endingAttempt has ended, or its job has been told to stop.
+type endingAttempt struct {
+	*volumeRequest
+	succeeded bool // as a batch task, which may have moved its own results away
+}
+
+// releaseReported comes before the ends of attempts are committed, and so before a user can see that a volume is free.
+func (t *term) releaseReported(ctx context.Context, outcomes []*work.Outcome) {
+	var ending []endingAttempt
+	if !t.anySource() {
+		return
+	}
+	t.lock()
+	for _, o := range outcomes {
+		if o.What != work.Outcome_RUNNING {
+			ending = t.appendEndingLocked(ending, o)
+		}
+	}
+	t.mu.Unlock()
+	t.releaseEnding(ctx, ending)
+}
+
+// releaseStopped follows a command to a job. Whoever has stopped tasks may remove their volumes without waiting.
+func (t *term) releaseStopped(ctx context.Context, id uint64) {
+	var ending []endingAttempt
+	if !t.anySource() {
+		return
+	}
+	t.lock()
+	if j := t.broker.Cell.Job(id); j != nil {
+		for _, task := range j.Tasks {
+			if task.Active() && stopsForGood(j.Job, task) {
+				stop := &work.Outcome{Job: id, Task: task.Index, Fence: task.Fence, Node: task.Node}
+				ending = t.appendEndingLocked(ending, stop)
+			}
+		}
+	}
+	t.mu.Unlock()
+	t.releaseEnding(ctx, ending)
+}
+
+func stopsForGood(j *work.Job, task *work.Task) bool {
+	return j.GetPhase() == work.Job_STOPPING || task.Cause == work.Task_CANCELLED || task.Cause == work.Task_SURPLUS
+}
+
+func (t *term) appendEndingLocked(all []endingAttempt, o *work.Outcome) []endingAttempt {
+	j := t.broker.Cell.Job(o.Job)
+	if j == nil || int(o.Task) >= len(j.Tasks) || !j.Tasks[o.Task].Active() ||
+		len(j.Versions[j.Tasks[o.Task].Version].Volumes) == 0 {
+		return all
+	}
+	q, err := t.volumeRequestLocked(o.Node, &dcpb.JobsOpenVolumesRequest{Job: o.Job, Task: o.Task, Fence: o.Fence})
+	if err != nil {
+		return all
+	}
+	return append(all, endingAttempt{q, o.What == work.Outcome_SUCCEEDED && !j.Kind.Endless()})
+}
+
+func (t *term) releaseEnding(ctx context.Context, attempts []endingAttempt) {
+	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
+	defer cancel()
+	ending, succeeded, free := map[uint64]bool{}, map[uint64]bool{}, map[string]*command.JobsSource{}
+	var sources []work.Source
+	for _, a := range attempts {
+		ending[a.holder.Fence], succeeded[a.holder.Fence], sources = true, a.succeeded, append(sources, a.sources...)
+	}
+	if len(sources) == 0 {
+		return
+	}
+	_ = t.replica.Local(func(rd storage.Reader) error { // it fails when the term has ended
+		for _, source := range sources {
+			if s := job.Source(rd, source.Path); s != nil && !sourceHeld(rd, s, ending) {
+				free[source.Path] = s
+			}
+		}
+		return nil
+	})
+	var released []*command.JobsSource
+	for name, s := range free {
+		if s.Volume.Image == 0 && succeeded[s.Volume.Fence] {
+			released = append(released, s)
+		} else if found, err := t.cfg.Files.Find(ctx, name); err == nil && !found.lacks(s.Volume) {
+			released = append(released, s)
+		}
+	}
+	_ = t.releaseSources(ctx, released) // or watchSources does
+}
+
+func (t *term) releaseSources(ctx context.Context, sources []*command.JobsSource) error {
+	for some := range slices.Chunk(sources, volumesPage) {
+		if err := t.proposeVolumes(ctx, &command.JobsVolumes{ReleaseSources: some}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// removableSources is the part of RemoveVolume for expected sources.
+func (c *Config) removableSources(
+	rd storage.Reader, p dc.Principal, path string,
+) (found []*command.JobsSource, _ error) {
+	for s := range job.Sources(rd) {
+		v := s.Volume
+		if sourcePath(s) != path && string(v.Path) != path || c.admitVolume(p, dc.VerbRead, v) != nil {
+			continue
+		}
+		if err := c.admitVolume(p, dc.VerbWrite, v); err != nil {
+			return nil, err
+		}
+		if found = append(found, s); sourceHeld(rd, s, nil) {
+			return nil, dc.Errorf(dc.Busy, "volume.rm", path, "a task on %s holds it; stop that job first", v.Node)
+		}
+	}
+	return found, nil
+}
+
+// listNeeded is listHeld for the disk in one directory, unless all its holders have been told to stop.
+func (s *Service) listNeeded(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsVolumes, error) {
+	list := &dcpb.JobsVolumes{}
+	return list, s.view(ctx, q, func(rd storage.Reader, p dc.Principal) error {
+		disk := job.Disk(rd, q.From)
+		for _, h := range disk.GetHolders() {
+			if task := job.Attempt(rd, h.Job, h.Task, h.Fence); task == nil || stopsForGood(job.ByID(rd, h.Job), task) {
+				continue
+			}
+			v := asHeldBy(disk, h)
+			if s.cfg.admitVolume(p, dc.VerbRead, v) != nil {
+				v = &work.Volume{Ino: v.Ino, Image: v.Image}
+			}
+			list.Volumes = []*work.Volume{v}
+			break
+		}
+		return nil
+	})
+}
