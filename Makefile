@@ -71,7 +71,8 @@ LONG_ALONE := missingos/tests/bench/groups missingos/tests/trips
 .PHONY: help deps build build-node up down demo check test test-all stress race test-long lint gen timed
 .PHONY: $(QUICK_PARTS) $(PARTS) test-gate fuzz release-check
 .PHONY: deps-mount long-compute long-daemons long-packages api-baseline compat-fixture restart-fixture
-.PHONY: soak soak-overwrite soak-coding soak-size soak-disk share install uninstall package test-package test-hosts
+.PHONY: soak soak-overwrite soak-coding soak-size soak-disk soak-disk-life
+.PHONY: share install uninstall package test-package test-hosts
 .PHONY: bench bench-cell bench-groups bench-scale bench-size bench-peers clean
 
 help: ## this text
@@ -227,6 +228,10 @@ soak-coding: deps ## kill each of the 21 pairs of seven nodes, during erasure co
 
 soak-disk: build ## ten minutes of writes to disks while nearly all of this machine's memory is taken (needs root)
 	tests/software/disk-pressure bin
+
+soak-disk-life: deps ## 30 seeds of a disk's stops, crashes, growth, copies and restores, against a model (needs root)
+	@[ "$$(id -u)" = 0 ] || { echo "make soak-disk-life needs root" >&2; exit 1; }
+	$(LONG_TEST) -v ./tests/survive -run '^TestADiskKeepsItsFilesThroughItsLife$$'
 
 soak-size: deps ## a cluster with FILES and MEGABYTES loses a disk, replaces a node and gains one (needs root)
 	@[ "$$(id -u)" = 0 ] || { echo "make soak-size needs root" >&2; exit 1; }

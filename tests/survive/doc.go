@@ -11,6 +11,9 @@
 //
 // PostgreSQL, Redis, and SQLite and LMDB in two jobs each, meet the same faults on disks, which e2fsck then checks.
 //
+// One disk is also stopped, crashed, grown, filled, renamed, copied and restored in a random order, and its files are
+// compared with a model. DC_SURVIVE_SEEDS says for how many seeds: 3, or 30 with DC_LONG.
+//
 // Another test restarts all daemons ten times, under pgbench, a Go build, a queue's consumer and holders of locks
 // (testdata/rolling.sh). None of them may see an error, and no task may start again.
 //

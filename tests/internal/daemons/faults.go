@@ -64,12 +64,30 @@ var (
 )
 
 // Kill kills daemons at the same moment. They stay down until the returned function starts them.
-func (c *Cluster) Kill(nodes ...int) (start func()) {
+func (c *Cluster) Kill(nodes ...int) (start func()) { return c.end(syscall.SIGKILL, nodes) }
+
+// Stop is [Cluster.Kill] for an orderly and final stop.
+func (c *Cluster) Stop(nodes ...int) (start func()) { return c.end(syscall.SIGINT, nodes) }
+
+// FillAll leaves no node space for new files, until the returned function is called.
+func (c *Cluster) FillAll() (free func()) {
+	var undo []func()
+	for node := 1; node <= c.Size(); node++ {
+		undo = append(undo, c.fill(node, 510<<20)) // just below the reserve
+	}
+	return func() {
+		for _, free := range undo {
+			free()
+		}
+	}
+}
+
+func (c *Cluster) end(sig syscall.Signal, nodes []int) (start func()) {
 	for _, node := range nodes {
-		c.signal(node, syscall.SIGKILL)
+		c.signal(node, sig)
 	}
 	for _, node := range nodes {
-		c.stop(node, syscall.SIGKILL)
+		c.stop(node, sig)
 	}
 	return func() {
 		for _, node := range nodes {
