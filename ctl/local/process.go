@@ -222,8 +222,9 @@ func (c *Cluster) stopNode(ctx context.Context, n int) error {
 	if !ok {
 		return nil
 	}
-	_ = syscall.Kill(pid, syscall.SIGCONT)                                                    // a paused daemon cannot hear
-	if c.stopWith(ctx, n, func() error { return syscall.Kill(pid, syscall.SIGINT) }) == nil { // with its tasks
+	_ = syscall.Kill(pid, syscall.SIGCONT) // a paused daemon cannot hear
+	withTasks := func() error { return syscall.Kill(pid, syscall.SIGINT) }
+	if c.stopWith(ctx, n, withTasks) == nil {
 		c.say("node %d stopped", n)
 		return nil
 	}

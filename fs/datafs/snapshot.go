@@ -4,9 +4,11 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 )
 
 // A Snapshotter keeps the snapshots of directory trees. client.Data is one.
@@ -38,8 +40,11 @@ func (f *FS) takeSnapshot(ctx context.Context, dir file.Ino, args []string) erro
 			return err
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+	// A restart interrupts the command and repeats it, which would fail if the snapshot had been taken all the same.
+	interruptible := ctx
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), dc.OpTimeout)
 	defer cancel()
+	defer context.AfterFunc(interruptible, func() { retry.Sleep(ctx, time.Second); cancel() })()
 	if err := f.publishDirty(ctx); err != nil {
 		return err
 	}

@@ -115,7 +115,7 @@ func Start(cfg Config) *Agent {
 	return a
 }
 
-// Leave comes before tasks are killed for a final stop. Close reports their loss, so that they are not placed here again.
+// Leave comes before tasks are killed for a final stop. Close reports their loss, so that none is placed here again.
 func (a *Agent) Leave() { a.leaving.Store(true) }
 
 // Close ends the agent while the cluster can still be reached. With keep, tasks go on under a long lease, for the next daemon; else they are killed, and may run

@@ -114,8 +114,8 @@ func (d *Driver) MeasureDiskUse(report func(source string, sizeBytes, usedBytes,
 	}
 }
 
-// SyncDisks makes durable what was written to some images, or with nil to all, before the first call with an id. pending
-// says that ctx has ended first. A nil Driver has no disks.
+// SyncDisks makes durable what was written to some images, or with nil to all, before the first call with an id.
+// pending says that ctx has ended first. A nil Driver has no disks.
 func (d *Driver) SyncDisks(ctx context.Context, id uint64, images []uint64) (found, pending bool, _ error) {
 	if d == nil {
 		return false, false, nil

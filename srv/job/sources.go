@@ -3,7 +3,9 @@ package job
 import (
 	"context"
 	"fmt"
+	"path"
 	"slices"
+	"strings"
 	"time"
 
 	"missingos/scheduler/jobspec"
@@ -15,7 +17,7 @@ import (
 	"missingos/storage/machine/job"
 )
 
-// The source of a disk or an exclusive volume is expected from when a task takes it, until it has been seen in its place
+// The source of a disk or an exclusive volume is expected from when a task takes it, until it is seen in its place
 // after that task's end. One that is expected is never created (docs/design/volumes.md#missing-sources).
 
 // releaseTimeout bounds how long that look delays the end of a task. watchSources does the rest.
@@ -28,7 +30,9 @@ type FoundSource struct {
 }
 
 // lacks tells whether a task that started now would get nothing in the place of v.
-func (f FoundSource) lacks(v *work.Volume) bool { return f.Ino == 0 || f.Empty && !f.is(v) }
+func (f FoundSource) lacks(v *work.Volume) bool {
+	return f.Ino == 0 || f.Empty && !f.is(v) || v.Image != 0 && f.Image == 0
+}
 
 func (f FoundSource) is(v *work.Volume) bool {
 	return f.Ino == v.Ino && (v.Image == 0 || f.Image == v.Image)
@@ -70,11 +74,14 @@ func (t *term) anySource() (found bool) {
 	return found
 }
 
+// expected gives the records of sources and of the directories above them, which would be created too.
 func (t *term) expected(sources []work.Source) (all []*command.JobsSource, _ error) {
 	err := t.replica.Local(func(rd storage.Reader) error {
 		for _, source := range sources {
-			if s := job.Source(rd, source.Path); s != nil {
-				all = append(all, s)
+			for name := source.Path; len(name) > 1; name = path.Dir(name) {
+				if s := job.Source(rd, name); s != nil {
+					all = append(all, s)
+				}
 			}
 		}
 		return nil
@@ -108,7 +115,7 @@ func adviceFor(s *command.JobsSource) string {
 // An endingAttempt has ended, or its job has been told to stop.
 type endingAttempt struct {
 	*volumeRequest
-	succeeded bool // as a batch task, which may have moved its own results away
+	succeeded bool // as a batch task with volumes of its own, which may have moved its results away
 }
 
 // releaseReported comes before the ends of attempts are committed, and so before a user can see that a volume is free.
@@ -147,7 +154,8 @@ func (t *term) releaseStopped(ctx context.Context, id uint64) {
 }
 
 func stopsForGood(j *work.Job, task *work.Task) bool {
-	return j.GetPhase() == work.Job_STOPPING || task.Cause == work.Task_CANCELLED || task.Cause == work.Task_SURPLUS
+	return j.GetPhase() == work.Job_STOPPING || task.Cause == work.Task_SURPLUS ||
+		task.Cause == work.Task_CANCELLED && !j.GetKind().Endless() // that of a service starts again
 }
 
 func (t *term) appendEndingLocked(all []endingAttempt, o *work.Outcome) []endingAttempt {
@@ -160,7 +168,9 @@ func (t *term) appendEndingLocked(all []endingAttempt, o *work.Outcome) []ending
 	if err != nil {
 		return all
 	}
-	return append(all, endingAttempt{q, o.What == work.Outcome_SUCCEEDED && !j.Kind.Endless()})
+	common := func(v jobspec.Volume) bool { return v.Exclusive && !strings.Contains(v.Source, "DC_INDEX") }
+	alone := len(j.Tasks) == 1 || !slices.ContainsFunc(j.Versions[j.Tasks[o.Task].Version].Volumes, common)
+	return append(all, endingAttempt{q, alone && o.What == work.Outcome_SUCCEEDED && !j.Kind.Endless()})
 }
 
 func (t *term) releaseEnding(ctx context.Context, attempts []endingAttempt) {
@@ -204,18 +214,18 @@ func (t *term) releaseSources(ctx context.Context, sources []*command.JobsSource
 
 // removableSources is the part of RemoveVolume for expected sources.
 func (c *Config) removableSources(
-	rd storage.Reader, p dc.Principal, path string,
+	rd storage.Reader, p dc.Principal, name string,
 ) (found []*command.JobsSource, _ error) {
 	for s := range job.Sources(rd) {
 		v := s.Volume
-		if sourcePath(s) != path && string(v.Path) != path || c.admitVolume(p, dc.VerbRead, v) != nil {
+		if sourcePath(s) != name && string(v.Path) != name || c.admitVolume(p, dc.VerbRead, v) != nil {
 			continue
 		}
 		if err := c.admitVolume(p, dc.VerbWrite, v); err != nil {
 			return nil, err
 		}
 		if found = append(found, s); sourceHeld(rd, s, nil) {
-			return nil, dc.Errorf(dc.Busy, "volume.rm", path, "a task on %s holds it; stop that job first", v.Node)
+			return nil, dc.Errorf(dc.Busy, "volume.rm", name, "a task on %s holds it; stop that job first", v.Node)
 		}
 	}
 	return found, nil

@@ -27,6 +27,8 @@ func init() {
 	everyMethod(rows, asUser, "dc.v1.Attempts", "Look", "Exec")
 	everyMethod(rows, asUser, "dc.session.v1.Sessions", "Run")
 	everyMethod(rows, closed, "dc.v1.Leases", "Begin", "Renew")
+	everyMethod(rows, asUser, "dc.disksync.v1.Tree", "Sync")
+	everyMethod(rows, closed, "dc.disksync.v1.Node", "Sync")
 	workerSuites["jobs"] = workerSuite{rows, func(t *testing.T, w *workerWorld) {
 		checkSubmissions(t, w)
 		checkJobQueries(t, w)
@@ -103,6 +105,7 @@ func checkJobQueries(t *testing.T, w *workerWorld) {
 		{"all", w.alice, dcpb.Jobs_Batches_FullMethodName, nil, succeeds},
 		{"own", w.alice, dcpb.Jobs_Volumes_FullMethodName, nil, succeeds},
 		{"own", w.alice, dcpb.Jobs_Images_FullMethodName, nil, succeeds},
+		{"no disks", w.alice, "/dc.disksync.v1.Tree/Sync", nil, succeeds},
 		{"no such volume", w.alice, dcpb.Jobs_RemoveVolume_FullMethodName, nil, admitted},
 		{"allowed", w.alice, dcpb.Jobs_Endpoints_FullMethodName, query(bobs, 0), admitted},
 		{"denied", w.alice, dcpb.Jobs_Endpoints_FullMethodName, query(hidden, 0), refused},

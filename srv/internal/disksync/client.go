@@ -34,7 +34,7 @@ func Below(ctx context.Context, env *tree.Env, top file.Ino) error {
 		return nil // no task has run yet
 	}
 	id, began := rand.Uint64(), time.Now()
-	for answered := began; ; dc.Progress(ctx) {
+	for answered, first := began, true; ; first = false {
 		var reply *syncpb.SyncReply
 		ask := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
 			reply, err = syncpb.NewTreeClient(cc).Sync(ctx, &syncpb.SyncRequest{Header: h, Id: id, Top: uint64(top)})
@@ -44,6 +44,9 @@ func Below(ctx context.Context, env *tree.Env, top file.Ino) error {
 		err := env.Client.Query(once, jobs, ask)
 		switch cancel(); {
 		case errors.Is(err, dc.Unsupported): // the leader runs 0.14
+			return nil
+		case errors.Is(err, dc.Unavailable) && ctx.Err() == nil && first: // without a leader, all leases have ended
+			env.Log.Warn("the leader of jobs does not answer, so no disk is synced", "inode", uint64(top), "err", err)
 			return nil
 		case err != nil:
 			return dc.Wrap(err, "sync the mounted disks", "")
@@ -57,12 +60,13 @@ func Below(ctx context.Context, env *tree.Env, top file.Ino) error {
 			return dc.Errorf(dc.Unavailable, "", "", "cannot sync the disks on %s, which does not answer",
 				strings.Join(reply.Silent, ", "))
 		}
+		dc.Progress(ctx)
 		retry.Sleep(ctx, askEvery)
 	}
 }
 
 // BeforeStop keeps a full member running until the other nodes have synced their disks, for which they may need its
-// vote and its blocks. It needs no leader. If there are disks it asks twice, since their nodes may be about to stop too.
+// vote and its blocks. It needs no leader. If there are disks it asks twice, since their nodes may soon stop too.
 func BeforeStop(ctx context.Context, env *tree.Env) {
 	ctx, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
@@ -74,11 +78,19 @@ func BeforeStop(ctx context.Context, env *tree.Env) {
 	}
 }
 
+// awaitOthers tells whether there may be disks. A node that is busy syncing can miss an answer.
 func awaitOthers(ctx context.Context, env *tree.Env) (found bool) {
 	q := &syncpb.SyncRequest{Id: rand.Uint64()}
-	for {
+	for lastPending := (time.Time{}); ; {
+		began := time.Now()
 		reply := askNodes(ctx, env, q, func(n tree.Member) bool { return n.ID != env.Node && !n.Down })
-		if found = found || reply.Found; !reply.Pending || !retry.Sleep(ctx, askEvery) {
+		late := time.Since(began) >= tree.NodeTimeout
+		if found = found || reply.Found || late; reply.Pending {
+			lastPending = time.Now()
+		} else if !late || time.Since(lastPending) > dc.SessionTTL {
+			return found
+		}
+		if !retry.Sleep(ctx, askEvery) {
 			return found
 		}
 	}

@@ -73,7 +73,7 @@ func (c *Cluster) Stop(nodes ...int) (start func()) { return c.end(syscall.SIGIN
 func (c *Cluster) FillAll() (free func()) {
 	var undo []func()
 	for node := 1; node <= c.Size(); node++ {
-		undo = append(undo, c.fill(node, 510<<20)) // just below the reserve
+		undo = append(undo, c.fill(node, 641<<20)) // the reserve, the headroom and 1 MiB
 	}
 	return func() {
 		for _, free := range undo {
