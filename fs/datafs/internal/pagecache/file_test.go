@@ -76,13 +76,14 @@ func TestPagesLackOtherConnectionsStoresUntilTheyAreDropped(t *testing.T) {
 	if !a.MayHaveStores() || late.MayHaveStores() || reader.MayHaveStores() {
 		t.Error("stores should need pages, and a handle that can map them")
 	}
-	a.Stored()
+	a.Stored(0, 4096)
 	late.Fill(firstPage)
-	if a.LacksStores() || !b.LacksStores() || late.LacksStores() {
+	if a.LacksStores(0) != nil || len(b.LacksStores(0)) != 1 || b.LacksStores(4096) != nil ||
+		late.LacksStores(0) != nil {
 		t.Error("only another connection's earlier pages should lack the stores")
 	}
 	b.Dropped(b.BeginDrop())
-	if b.LacksStores() {
+	if b.LacksStores(0) != nil {
 		t.Error("that has outlived the pages")
 	}
 }
