@@ -17,7 +17,7 @@ import (
 type Image struct {
 	handle *handle
 	token  uint64
-	space  imageSpace
+	space  *imageSpace
 }
 
 // OpenImage opens an image that this node holds under a token. Any earlier Image of it must have been closed.
@@ -27,7 +27,7 @@ func (f Files) OpenImage(ctx context.Context, ino file.Ino, token uint64) (*Imag
 		return nil, err
 	}
 	n := f.fs.acquire(&c)
-	i := &Image{handle: &handle{inode: n, losses: n.lossesSoFar()}, token: token}
+	i := &Image{handle: &handle{inode: n, losses: n.lossesSoFar()}, token: token, space: new(imageSpace)}
 	i.handle.fence.Store(new(file.DiskFence(ino, token)))
 	if err := i.checkHeld(); err != nil {
 		i.Close()

@@ -28,7 +28,7 @@ type imageSpace struct {
 
 // admitLocked finds room for a write in the quotas, and notes whether it makes the filesystem grow.
 func (i *Image) admitLocked(ctx context.Context, p []byte, off int64) (_ reservation, err error) {
-	n, s := i.handle.inode, &i.space
+	n, s := i.handle.inode, i.space
 	if !n.dirtySince(0) {
 		s.grows, s.announced = false, nil
 	}
@@ -100,7 +100,7 @@ func (i *Image) withRoom(ctx context.Context, call func() error) error {
 
 // flushIntoReserve returns full if the buffered writes make the filesystem grow.
 func (i *Image) flushIntoReserve(ctx context.Context, full error) (err error) {
-	s := &i.space
+	s := i.space
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.grows {

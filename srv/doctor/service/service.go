@@ -42,8 +42,8 @@ type Service struct {
 	OpenWeb bool
 	// Metrics has the alerts.
 	Metrics metrics.Reader
-	// Disks describes the disks that hold blocks, beginning with the node's own. It is optional.
-	Disks func() []block.DiskStatus
+	// Disks has the disks that hold blocks. It is optional.
+	Disks *block.Set
 
 	port trialPort
 }
@@ -159,7 +159,7 @@ func (s *Service) dirs() []string {
 	if s.Disks == nil {
 		return dirs
 	}
-	for i, disk := range s.Disks() {
+	for i, disk := range s.Disks.Disks() {
 		if i > 0 && disk.State.Working() {
 			dirs = append(dirs, disk.Dir)
 		}
