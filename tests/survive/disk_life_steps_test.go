@@ -87,6 +87,7 @@ func (l *diskLife) rename() {
 		l.sh("mv -T %s %s", moved, l.source)
 		return
 	}
+	l.end() // an update would be rolled back to the old path if the next step failed its task
 	l.source = moved
 	l.submit()
 }
