@@ -59,7 +59,7 @@ PARTS := test-packages test-s3 test-race test-daemons test-script test-keys test
 QUICK_SCRIPTS := ^TestGuides$$/^README.md$$|^TestFaults$$/^leader$$
 # What a release needs, with the cheap steps first.
 RELEASE_STEPS := lint test demo test-all:SHARD=1/3 test-all:SHARD=2/3 test-all:SHARD=3/3 test-package test-hosts
-RELEASE_STEPS += fuzz:FOR=$(FOR) soak:FOR=$(FOR) soak-overwrite:FOR=$(FOR) test-long
+RELEASE_STEPS += fuzz:FOR=$(FOR) soak:FOR=$(FOR) soak-overwrite:FOR=$(FOR) soak-disk-life test-long
 LONG_TEST := env DC_LONG=1 $(TEST) -tags long -timeout 120m
 LONG_COMPUTE := missingos/tests/sim missingos/storage/machine/data
 # Results are printed in this order, so a failure of the scripts does not wait for the end of the histories.

@@ -116,6 +116,7 @@ func checkJobQueries(t *testing.T, w *workerWorld) {
 			rpcCase{"denied", w.alice, "/dc.v1.Jobs/" + method, query(hidden, 0), refused})
 	}
 	w.check(t, w.group(t, "jobs"), cases)
+	w.check(t, w.group(t, "data/0"), []rpcCase{{"all disks", w.alice, "/dc.disksync.v1.Tree/Sync", nil, succeeds}})
 
 	// The member has no task. Tests of srv/job show what a worker may do with one.
 	attempt := &work.Attempt{Job: w.jobID, Number: 1}

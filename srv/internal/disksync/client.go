@@ -24,30 +24,43 @@ const (
 	// stopSpread is how much later than this node another one may be told to stop, and still find it running.
 	stopSpread = 500 * time.Millisecond
 	askEvery   = 100 * time.Millisecond
+
+	catalogGroup = dc.KindData + "/0"
 )
 
 // Below returns when the disks in a tree have all that was written to them before the call. It waits for a node that
 // does not answer until that has lost its tasks.
 func Below(ctx context.Context, env *tree.Env, top file.Ino) error {
-	jobs, err := env.Client.Group(dc.KindJobs)
-	if err != nil {
+	if _, err := env.Client.Group(dc.KindJobs); err != nil {
 		return nil // no task has run yet
 	}
-	id, began := rand.Uint64(), time.Now()
-	for answered, first := began, true; ; first = false {
-		var reply *syncpb.SyncReply
-		ask := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
+	id := rand.Uint64()
+	return awaitSync(ctx, func(group string) (reply *syncpb.SyncReply, _ error) {
+		g, err := env.Client.Group(group)
+		if err != nil {
+			return nil, err
+		}
+		ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+		defer cancel()
+		err = env.Client.Query(ctx, g, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
 			reply, err = syncpb.NewTreeClient(cc).Sync(ctx, &syncpb.SyncRequest{Header: h, Id: id, Top: uint64(top)})
 			return err
-		}
-		once, cancel := context.WithTimeout(ctx, dc.OpTimeout)
-		err := env.Client.Query(once, jobs, ask)
-		switch cancel(); {
+		})
+		return reply, err
+	})
+}
+
+// awaitSync repeats a request to the leader of jobs until nothing is pending. Files must not depend on that group, so
+// without it the leader of the snapshots' catalog has all nodes sync.
+func awaitSync(ctx context.Context, askLeader func(group string) (*syncpb.SyncReply, error)) error {
+	group, began := dc.KindJobs, time.Now()
+	for answered := began; ; {
+		reply, err := askLeader(group)
+		switch {
 		case errors.Is(err, dc.Unsupported): // the leader runs 0.14
 			return nil
-		case errors.Is(err, dc.Unavailable) && ctx.Err() == nil && first: // without a leader, all leases have ended
-			env.Log.Warn("the leader of jobs does not answer, so no disk is synced", "inode", uint64(top), "err", err)
-			return nil
+		case errors.Is(err, dc.Unavailable) && ctx.Err() == nil && group == dc.KindJobs:
+			group = catalogGroup
 		case err != nil:
 			return dc.Wrap(err, "sync the mounted disks", "")
 		case len(reply.Silent) == 0 && !reply.Pending:
@@ -56,9 +69,12 @@ func Below(ctx context.Context, env *tree.Env, top file.Ino) error {
 			return dc.Errorf(dc.Unavailable, "", "", "a mounted disk has not been synced within %v", maxWait)
 		case len(reply.Silent) == 0:
 			answered = time.Now()
-		case time.Since(answered) > dc.RestartHold:
+		case time.Since(answered) <= dc.RestartHold:
+		case group == dc.KindJobs:
 			return dc.Errorf(dc.Unavailable, "", "", "cannot sync the disks on %s, which does not answer",
 				strings.Join(reply.Silent, ", "))
+		case !reply.Pending: // the silent nodes have lost their leases, and with them their disks
+			return nil
 		}
 		dc.Progress(ctx)
 		retry.Sleep(ctx, askEvery)

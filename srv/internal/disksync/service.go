@@ -62,10 +62,17 @@ func (s treeServer) Sync(ctx context.Context, q *syncpb.SyncRequest) (*syncpb.Sy
 	if _, err := rpc.Authorize(q.Header, dc.VerbUse, "data"); err != nil {
 		return nil, err
 	}
-	if _, err := s.Env.ReplicasOf(dc.KindJobs).Leading(dc.GroupID(q.Header.GetGroup())); err != nil {
+	group, kind := dc.GroupID(q.Header.GetGroup()), dc.KindJobs
+	if catalog, err := s.Env.Client.Group(catalogGroup); err == nil && catalog == group {
+		kind = dc.KindData
+	}
+	if _, err := s.Env.ReplicasOf(kind).Leading(group); err != nil {
 		return nil, err
 	}
 	ctx = dc.WithPrincipal(ctx, dc.System(s.Env.Node))
+	if kind == dc.KindData {
+		return askNodes(ctx, s.Env, &syncpb.SyncRequest{Id: q.Id}, func(tree.Member) bool { return true }), nil
+	}
 	disks, err := s.Held(ctx, file.Ino(q.Top))
 	if err != nil || len(disks) == 0 {
 		return &syncpb.SyncReply{}, err

@@ -6,3 +6,9 @@ says 'No space' inside holder 'fallocate -l 64M /d/large'
 inside holder 'rm /d/large; touch /tmp/same-task'
 same "$(run larger "$(disk 128M)" 'cat /d/file')" kept
 inside holder 'test -e /tmp/same-task; fallocate -l 64M /d/large; sync /d/large'
+# An orderly stop syncs it.
+inside holder 'seq 200000 >/d/unsynced'
+systemctl stop dcd
+systemctl start dcd
+eventually inside holder true
+same "$(inside holder 'wc -l </d/unsynced')" 200000

@@ -27,7 +27,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Tree is served by the leader of jobs.
+// Tree is served by the leader of jobs, and by that of data/0, which has all disks synced.
 type TreeClient interface {
 	// Sync has the nodes sync the disks in a tree of /dc/data.
 	Sync(ctx context.Context, in *SyncRequest, opts ...grpc.CallOption) (*SyncReply, error)
@@ -55,7 +55,7 @@ func (c *treeClient) Sync(ctx context.Context, in *SyncRequest, opts ...grpc.Cal
 // All implementations must embed UnimplementedTreeServer
 // for forward compatibility.
 //
-// Tree is served by the leader of jobs.
+// Tree is served by the leader of jobs, and by that of data/0, which has all disks synced.
 type TreeServer interface {
 	// Sync has the nodes sync the disks in a tree of /dc/data.
 	Sync(context.Context, *SyncRequest) (*SyncReply, error)
