@@ -170,7 +170,7 @@ func (p *pass) decide(s data.Stretch, kept bool) (copies bool) {
 	case !kept, p.first && isNeglected(s):
 		return true
 	case p.inDebt:
-		p.paused = !p.first
+		p.paused, p.postponed = !p.first, p.postponed || p.first
 		return false
 	}
 	p.spentBytes = s.Bytes

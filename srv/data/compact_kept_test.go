@@ -160,3 +160,18 @@ func TestCompactionGoesOnAfterADamagedBlock(t *testing.T) {
 		}
 	})
 }
+
+func TestCompactionGoesOnWhenTheSnapshotIsDropped(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDatabase(t, 40*dc.MiB)
+		d.snapshot(file.Root, "s")
+		for range 10 {
+			d.update()
+		}
+		d.must(d.c.Client(1).DropSnapshot(as(t, 1), file.Root, "s"))
+		time.Sleep(5 * time.Minute)
+		if stored := 100 * int(d.c.Store(1).Stats().Bytes) / len(d.want); stored > 150 {
+			t.Errorf("the blocks take %d%% of the file", stored)
+		}
+	})
+}

@@ -19,6 +19,9 @@ const (
 	busyFor      = 5 * time.Second // after the last write, at most
 )
 
+// pausedFor is how often a paused pass looks whether its file is still kept. No write may come to continue it.
+const pausedFor = time.Minute
+
 // wornFiles counts what is written to files, and queues those that are due for a pass.
 type wornFiles struct {
 	kick chan struct{}
@@ -30,6 +33,7 @@ type wornFiles struct {
 	// postponed files get another pass when they are no longer busy. None of them is in a pass.
 	postponed map[file.Ino]*wornFile
 	reviewed  time.Time // when those were last looked at
+	resumeAt  time.Time // when the paused passes get a turn; zero if there are none
 }
 
 // A wornFile is what was written to a file since its last pass began.
@@ -66,7 +70,7 @@ type pass struct {
 	done    bool
 
 	busy      bool // the file, as of this turn
-	postponed bool // a stretch was left only because of that, or of full stores
+	postponed bool // a stretch was left only because of that, of full stores or of debt
 	full      bool // the stores have refused a copy
 
 	first      bool  // of this leader; it never pauses
@@ -120,9 +124,7 @@ func (w *wornFiles) roomLocked() bool {
 func (w *wornFiles) considerLocked(ino file.Ino, f *wornFile) {
 	if f.paused != nil {
 		if f.creditBytes >= 0 {
-			w.queue = append(w.queue, *f.paused)
-			f.paused, f.passing = nil, true
-			chans.Wake(w.kick)
+			w.resumeLocked(f)
 		}
 		return
 	}
@@ -130,6 +132,12 @@ func (w *wornFiles) considerLocked(ino file.Ino, f *wornFile) {
 		return
 	}
 	w.beginLocked(ino, f)
+}
+
+func (w *wornFiles) resumeLocked(f *wornFile) {
+	w.queue = append(w.queue, *f.paused)
+	f.paused, f.passing = nil, true
+	chans.Wake(w.kick)
 }
 
 func (w *wornFiles) beginLocked(ino file.Ino, f *wornFile) {
@@ -158,6 +166,8 @@ func (w *wornFiles) next(ctx context.Context) (_ pass, ok bool) {
 		var review <-chan time.Time
 		if len(w.postponed) > 0 {
 			review = time.After(busyFor)
+		} else if !w.resumeAt.IsZero() {
+			review = time.After(time.Until(w.resumeAt))
 		}
 		w.mu.Unlock()
 		select {
@@ -169,8 +179,16 @@ func (w *wornFiles) next(ctx context.Context) (_ pass, ok bool) {
 	return pass{}, false
 }
 
-// reviewLocked begins a pass for each postponed file that is no longer busy.
+// reviewLocked begins a pass for each postponed file that is no longer busy, and gives paused ones their turn.
 func (w *wornFiles) reviewLocked() {
+	if !w.resumeAt.IsZero() && !time.Now().Before(w.resumeAt) {
+		w.resumeAt = time.Time{}
+		for _, f := range w.files {
+			if f.paused != nil {
+				w.resumeLocked(f)
+			}
+		}
+	}
 	if time.Since(w.reviewed) < busyFor {
 		return
 	}
@@ -198,6 +216,9 @@ func (w *wornFiles) turned(p pass) (hurry bool) {
 		w.considerLocked(p.ino, f)
 	case p.paused: // it has kept up with the writer, and the next pass stays due if it was
 		f.passing, f.paused, f.freed = false, &p, min(f.freed, f.allocated/wearShare)
+		if w.resumeAt.IsZero() {
+			w.resumeAt = time.Now().Add(pausedFor)
+		}
 		delete(w.ahead, p.ino)
 		w.considerLocked(p.ino, f)
 	default:

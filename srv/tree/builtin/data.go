@@ -126,10 +126,14 @@ func (b *set) startBlockCache(env *tree.Env) {
 func (b *set) dataService(env *tree.Env) *data.Service {
 	care := maintain.CareConfig(env.Meta)
 	care.Stores, care.Rate = b.data, b.core.RepairRate
+	sparesBackups := func() bool { // when space runs out, freeing it matters more than the size of the next backup
+		store := b.store.Stats()
+		return store.Free > store.Total/10 && isBackedUp(env)
+	}
 	return data.New(data.Config{
 		Replicas: env.ReplicasOf(dc.KindData), Deleter: b.data, Groups: b.data, HandOver: b.data.HandOver, Log: env.Log,
 		Formats: env.Gates(),
-		Compact: data.CompactConfig{Blocks: b.data, BackedUp: func() bool { return isBackedUp(env) }},
+		Compact: data.CompactConfig{Blocks: b.data, BackedUp: sparesBackups},
 		Planner: data.PlannerConfig{Fleet: b.data},
 		Access: data.AccessConfig{
 			Auth: env.Auth, Leaders: b.data, Now: env.Now,
