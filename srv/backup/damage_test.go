@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/file"
 )
 
 // history makes n small backups and returns what each holds.
@@ -197,5 +198,33 @@ func TestVerifyBesideAPrune(t *testing.T) {
 		if got, _, _ := strings.Cut(f.verify(nil), ";"); got != want {
 			t.Errorf("verify says %q, want %q", got, want)
 		}
+	}
+}
+
+func TestTheBlocksOfAPrunedBackupAreNotSkippedAsDamaged(t *testing.T) {
+	f := newFixture(t, false)
+	f.cfg.Full = true
+	f.history(1)
+	m, _ := f.create()
+	pruned := f.fork()
+	pruned.history(1)
+	_, err := pruned.prune(1)
+	f.must(err)
+	r, err := Open(t.Context(), f.store, nil)
+	f.must(err)
+	b, err := r.Backup(t.Context(), m.ID)
+	f.must(err)
+	want := func(file.BlockID, int) (bool, error) {
+		f.store.mu.Lock()
+		defer f.store.mu.Unlock()
+		f.store.objects = pruned.store.objects
+		return true, nil
+	}
+	err = b.SomeBlocks(t.Context(), want, func(file.BlockID, []byte) error { return nil }, func(damage error) error {
+		t.Errorf("skipped: %v", damage)
+		return nil
+	})
+	if dc.KindOf(err) != dc.NotFound {
+		t.Errorf("got %v, want that a pack is missing", err)
 	}
 }

@@ -165,7 +165,7 @@ func (b *Backup) SomeBlocks(
 	}
 	work := func(ctx context.Context, read *frameRead) error {
 		err := b.repo.readBlocks(ctx, read)
-		if isDamage(err) {
+		if isDamage(err) && !b.repo.pruned(ctx, b.ID) {
 			read.damage, err = err, nil
 		}
 		return err
