@@ -14,8 +14,13 @@ import (
 	"missingos/srv/dc/file"
 )
 
-// maxOpenFiles is how many unfinished files stay open between their batches.
-const maxOpenFiles = 256
+// maxOpenFiles is how many unfinished files stay open between their batches. Each further one costs a sync for each
+// batch, since the kernel may forget the error of a closed file.
+var maxOpenFiles = func() int64 {
+	var limit unix.Rlimit
+	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) // without it, none stays open
+	return int64(min(limit.Cur/4, 1<<16))
+}()
 
 // An output is a file that is being written. Its batches run one after the other.
 type output struct {

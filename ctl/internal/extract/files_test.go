@@ -142,7 +142,10 @@ func TestARestoreReadsTheBackupOnce(t *testing.T) {
 			}
 		},
 		"more interleaved files than stay open": func(f *fixture) {
-			const files = maxOpenFiles + 2*maxWriters
+			const open, files = 256, 256 + 2*maxWriters
+			was := maxOpenFiles
+			f.Cleanup(func() { maxOpenFiles = was })
+			maxOpenFiles = open
 			for i := range 2 * files {
 				f.put(fmt.Sprint(i%files), pageBytes, i/files*pageBytes)
 			}
