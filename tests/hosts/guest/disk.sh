@@ -12,3 +12,8 @@ systemctl stop dcd
 systemctl start dcd
 eventually inside holder true
 same "$(inside holder 'wc -l </d/unsynced')" 200000
+# A disk that is made larger under a full quota can still be emptied.
+small() { echo "image: $IMAGE, volumes: {/d: {source: $WORK/small, disk: $1}}"; }
+same "$(run fill "$(small 32M)" 'head -c 4000000 /dev/urandom >/d/old')" ""
+echo 'quota bytes 1M' >$WORK/small/.dc/ctl
+same "$(run empty "$(small 4G)" 'rm /d/old; sync; echo removed')" removed

@@ -107,7 +107,14 @@ func (d *Disk) mount(r Request) (err error) {
 	d.device.mounting.Store(true)
 	defer d.device.mounting.Store(false)
 	reply, err := d.ask(context.Background(), mounter.Mount)
-	d.note = reply.Note
+	if d.note = reply.Note; err != nil {
+		return err
+	}
+	// Growth writes into holes. Later a full quota would refuse that at every mount, so nothing could be deleted.
+	if _, err := d.grow(context.Background(), r.SizeBytes); err != nil {
+		return err
+	}
+	_, err = d.ask(context.Background(), mounter.Sync)
 	return err
 }
 

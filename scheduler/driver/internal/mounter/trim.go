@@ -17,6 +17,8 @@ const (
 	// The groups that this mount has changed get lastChangedFor before that, since there may be no next holder.
 	lastTrimFor    = 5 * time.Second
 	lastChangedFor = 15 * time.Second
+	// changedFor is when a changed group is trimmed early for the last time. A sync has freed its blocks by then.
+	changedFor = 2 * syncEvery
 )
 
 // A trimmer gives the space of deleted files back to the cluster. The kernel remembers for each block group whether
@@ -27,12 +29,12 @@ type trimmer struct {
 	done chan struct{}
 
 	seen    []groupState
-	changed map[int]bool // groups, since the mount
+	changed map[int]time.Time // groups, with when their last change was seen
 }
 
 func startTrimmer(fs *filesystem) *trimmer {
 	ctx, stop := context.WithCancel(context.Background())
-	t := &trimmer{fs: fs, stop: stop, done: make(chan struct{}), changed: map[int]bool{}}
+	t := &trimmer{fs: fs, stop: stop, done: make(chan struct{}), changed: map[int]time.Time{}}
 	size, _ := fs.imageBytes()
 	t.seen, _ = readGroupStates(fs.device, size)
 	go func() {
@@ -55,14 +57,18 @@ func (t *trimmer) trimChanged(ctx context.Context) (bytesEach int64) {
 	now, bytesEach := readGroupStates(t.fs.device, size)
 	for g, state := range now {
 		if g < len(t.seen) && state != t.seen[g] || g >= len(t.seen) && !state.unused {
-			t.changed[g] = true
+			t.changed[g] = time.Now()
 		}
 	}
 	t.seen = now
-	for g := range t.changed {
-		if ctx.Err() == nil {
-			_ = Trim(t.fs.top, int64(g)*bytesEach, bytesEach) // as in pass
+	for g, at := range t.changed {
+		if ctx.Err() != nil {
+			break
 		}
+		if time.Since(at) > changedFor {
+			delete(t.changed, g)
+		}
+		_ = Trim(t.fs.top, int64(g)*bytesEach, bytesEach) // as in pass
 	}
 	return bytesEach
 }
