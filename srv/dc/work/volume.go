@@ -9,6 +9,7 @@ type Source struct {
 	UID, GID            uint32 // of the task, and of the directory that is created if Path is missing
 	Disk                bool   // Path is the directory of a disk's image
 	Groups              []uint32
+	Ino                 uint64 // if not 0, Path must lead to this inode, and is not created
 }
 
 // TaskFence is the condition that an attempt of a task still has its fencing token.

@@ -1424,6 +1424,7 @@ type Shape struct {
 	Ids           uint32  `protobuf:"varint,31,opt,name=ids,proto3" json:"ids,omitempty"`                                    // see Job
 	Sbatch        *Sbatch `protobuf:"bytes,32,opt,name=sbatch,proto3" json:"sbatch,omitempty"`                               // if the spec has that section
 	ForwardOnly   bool    `protobuf:"varint,40,opt,name=forward_only,json=forwardOnly,proto3" json:"forward_only,omitempty"` // see jobspec.Spec.ForwardOnly; behind the gate of 0.14
+	NoRequeue     bool    `protobuf:"varint,50,opt,name=no_requeue,json=noRequeue,proto3" json:"no_requeue,omitempty"`       // a task that is lost or evicted fails; behind the gate of 0.15
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1594,6 +1595,13 @@ func (x *Shape) GetSbatch() *Sbatch {
 func (x *Shape) GetForwardOnly() bool {
 	if x != nil {
 		return x.ForwardOnly
+	}
+	return false
+}
+
+func (x *Shape) GetNoRequeue() bool {
+	if x != nil {
+		return x.NoRequeue
 	}
 	return false
 }
@@ -2834,11 +2842,13 @@ func (x *Quota) GetMost() []int64 {
 }
 
 type Settings struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Quotas        []*Quota               `protobuf:"bytes,1,rep,name=quotas,proto3" json:"quotas,omitempty"`
-	KeepMs        int64                  `protobuf:"varint,2,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"` // how long ended jobs are kept; 0: the default
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Quotas []*Quota               `protobuf:"bytes,1,rep,name=quotas,proto3" json:"quotas,omitempty"`
+	KeepMs int64                  `protobuf:"varint,2,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"` // how long ended jobs are kept; 0: the default
+	// Backups were scheduled, and nobody has turned that off. It is set behind the gate of 0.15.
+	ExpectsBackups *bool `protobuf:"varint,3,opt,name=expects_backups,json=expectsBackups,proto3,oneof" json:"expects_backups,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Settings) Reset() {
@@ -2883,6 +2893,13 @@ func (x *Settings) GetKeepMs() int64 {
 		return x.KeepMs
 	}
 	return 0
+}
+
+func (x *Settings) GetExpectsBackups() bool {
+	if x != nil && x.ExpectsBackups != nil {
+		return *x.ExpectsBackups
+	}
+	return false
 }
 
 // A Control is a line of a ctl file.
@@ -5214,7 +5231,7 @@ const file_work_proto_rawDesc = "" +
 	"\tSUCCEEDED\x10\x00\x12\n" +
 	"\n" +
 	"\x06FAILED\x10\x01\x12\t\n" +
-	"\x05ENDED\x10\x02\"\xa1\x05\n" +
+	"\x05ENDED\x10\x02\"\xc0\x05\n" +
 	"\x05Shape\x12(\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x14.dc.work.v1.Job.KindR\x04kind\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\x12\x12\n" +
@@ -5237,7 +5254,9 @@ const file_work_proto_rawDesc = "" +
 	"\x05surge\x18\x1e \x01(\rR\x05surge\x12\x10\n" +
 	"\x03ids\x18\x1f \x01(\rR\x03ids\x12*\n" +
 	"\x06sbatch\x18  \x01(\v2\x12.dc.work.v1.SbatchR\x06sbatch\x12!\n" +
-	"\fforward_only\x18( \x01(\bR\vforwardOnly\"+\n" +
+	"\fforward_only\x18( \x01(\bR\vforwardOnly\x12\x1d\n" +
+	"\n" +
+	"no_requeue\x182 \x01(\bR\tnoRequeue\"+\n" +
 	"\aRestart\x12\b\n" +
 	"\x04EXIT\x10\x00\x12\v\n" +
 	"\aFAILURE\x10\x01\x12\t\n" +
@@ -5383,10 +5402,12 @@ const file_work_proto_rawDesc = "" +
 	"\x06events\x18\x03 \x03(\v2\x11.dc.work.v1.EventR\x06events\"-\n" +
 	"\x05Quota\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x12\n" +
-	"\x04most\x18\x02 \x03(\x03R\x04most\"N\n" +
+	"\x04most\x18\x02 \x03(\x03R\x04most\"\x90\x01\n" +
 	"\bSettings\x12)\n" +
 	"\x06quotas\x18\x01 \x03(\v2\x11.dc.work.v1.QuotaR\x06quotas\x12\x17\n" +
-	"\akeep_ms\x18\x02 \x01(\x03R\x06keepMs\"\xa5\x03\n" +
+	"\akeep_ms\x18\x02 \x01(\x03R\x06keepMs\x12,\n" +
+	"\x0fexpects_backups\x18\x03 \x01(\bH\x00R\x0eexpectsBackups\x88\x01\x01B\x12\n" +
+	"\x10_expects_backups\"\xa5\x03\n" +
 	"\aControl\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12,\n" +
 	"\x04verb\x18\x02 \x01(\x0e2\x18.dc.work.v1.Control.VerbR\x04verb\x12\x16\n" +
@@ -5818,6 +5839,7 @@ func file_work_proto_init() {
 		return
 	}
 	file_work_proto_msgTypes[4].OneofWrappers = []any{}
+	file_work_proto_msgTypes[20].OneofWrappers = []any{}
 	file_work_proto_msgTypes[21].OneofWrappers = []any{}
 	file_work_proto_msgTypes[39].OneofWrappers = []any{}
 	type x struct{}
