@@ -86,7 +86,7 @@ func (x TopicSettleRequest_Outcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TopicSettleRequest_Outcome.Descriptor instead.
 func (TopicSettleRequest_Outcome) EnumDescriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{25, 0}
+	return file_topic_service_proto_rawDescGZIP(), []int{27, 0}
 }
 
 // TopicRef names a topic and the version of its settings that the caller knows; with another the answer is dc.Conflict.
@@ -1295,6 +1295,118 @@ func (x *TopicOffsetsReply) GetStarts() []*command.TopicOffset {
 	return nil
 }
 
+type TopicStartingRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Uid           uint32                 `protobuf:"varint,2,opt,name=uid,proto3" json:"uid,omitempty"`
+	Client        uint64                 `protobuf:"fixed64,3,opt,name=client,proto3" json:"client,omitempty"` // a hash of its id
+	Add           []string               `protobuf:"bytes,4,rep,name=add,proto3" json:"add,omitempty"`         // topics
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicStartingRequest) Reset() {
+	*x = TopicStartingRequest{}
+	mi := &file_topic_service_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicStartingRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicStartingRequest) ProtoMessage() {}
+
+func (x *TopicStartingRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_service_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicStartingRequest.ProtoReflect.Descriptor instead.
+func (*TopicStartingRequest) Descriptor() ([]byte, []int) {
+	return file_topic_service_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *TopicStartingRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *TopicStartingRequest) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+func (x *TopicStartingRequest) GetClient() uint64 {
+	if x != nil {
+		return x.Client
+	}
+	return 0
+}
+
+func (x *TopicStartingRequest) GetAdd() []string {
+	if x != nil {
+		return x.Add
+	}
+	return nil
+}
+
+type TopicStartingReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Topics        []string               `protobuf:"bytes,1,rep,name=topics,proto3" json:"topics,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicStartingReply) Reset() {
+	*x = TopicStartingReply{}
+	mi := &file_topic_service_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicStartingReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicStartingReply) ProtoMessage() {}
+
+func (x *TopicStartingReply) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_service_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicStartingReply.ProtoReflect.Descriptor instead.
+func (*TopicStartingReply) Descriptor() ([]byte, []int) {
+	return file_topic_service_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *TopicStartingReply) GetTopics() []string {
+	if x != nil {
+		return x.Topics
+	}
+	return nil
+}
+
 type TopicGroupRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1308,7 +1420,7 @@ type TopicGroupRequest struct {
 
 func (x *TopicGroupRequest) Reset() {
 	*x = TopicGroupRequest{}
-	mi := &file_topic_service_proto_msgTypes[17]
+	mi := &file_topic_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1320,7 +1432,7 @@ func (x *TopicGroupRequest) String() string {
 func (*TopicGroupRequest) ProtoMessage() {}
 
 func (x *TopicGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[17]
+	mi := &file_topic_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1333,7 +1445,7 @@ func (x *TopicGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGroupRequest.ProtoReflect.Descriptor instead.
 func (*TopicGroupRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{17}
+	return file_topic_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *TopicGroupRequest) GetHeader() *Header {
@@ -1387,7 +1499,7 @@ type TopicGroupReply struct {
 
 func (x *TopicGroupReply) Reset() {
 	*x = TopicGroupReply{}
-	mi := &file_topic_service_proto_msgTypes[18]
+	mi := &file_topic_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1399,7 +1511,7 @@ func (x *TopicGroupReply) String() string {
 func (*TopicGroupReply) ProtoMessage() {}
 
 func (x *TopicGroupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[18]
+	mi := &file_topic_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1412,7 +1524,7 @@ func (x *TopicGroupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGroupReply.ProtoReflect.Descriptor instead.
 func (*TopicGroupReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{18}
+	return file_topic_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TopicGroupReply) GetPartitions() []*TopicStanding {
@@ -1484,7 +1596,7 @@ type TopicStanding struct {
 
 func (x *TopicStanding) Reset() {
 	*x = TopicStanding{}
-	mi := &file_topic_service_proto_msgTypes[19]
+	mi := &file_topic_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1496,7 +1608,7 @@ func (x *TopicStanding) String() string {
 func (*TopicStanding) ProtoMessage() {}
 
 func (x *TopicStanding) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[19]
+	mi := &file_topic_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1509,7 +1621,7 @@ func (x *TopicStanding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicStanding.ProtoReflect.Descriptor instead.
 func (*TopicStanding) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{19}
+	return file_topic_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TopicStanding) GetPartition() uint32 {
@@ -1555,7 +1667,7 @@ type TopicMember struct {
 
 func (x *TopicMember) Reset() {
 	*x = TopicMember{}
-	mi := &file_topic_service_proto_msgTypes[20]
+	mi := &file_topic_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1567,7 +1679,7 @@ func (x *TopicMember) String() string {
 func (*TopicMember) ProtoMessage() {}
 
 func (x *TopicMember) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[20]
+	mi := &file_topic_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1580,7 +1692,7 @@ func (x *TopicMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicMember.ProtoReflect.Descriptor instead.
 func (*TopicMember) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{20}
+	return file_topic_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TopicMember) GetReader() uint64 {
@@ -1645,7 +1757,7 @@ type TopicLease struct {
 
 func (x *TopicLease) Reset() {
 	*x = TopicLease{}
-	mi := &file_topic_service_proto_msgTypes[21]
+	mi := &file_topic_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1657,7 +1769,7 @@ func (x *TopicLease) String() string {
 func (*TopicLease) ProtoMessage() {}
 
 func (x *TopicLease) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[21]
+	mi := &file_topic_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1670,7 +1782,7 @@ func (x *TopicLease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicLease.ProtoReflect.Descriptor instead.
 func (*TopicLease) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{21}
+	return file_topic_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *TopicLease) GetPartition() uint32 {
@@ -1722,7 +1834,7 @@ type TopicTakeRequest struct {
 
 func (x *TopicTakeRequest) Reset() {
 	*x = TopicTakeRequest{}
-	mi := &file_topic_service_proto_msgTypes[22]
+	mi := &file_topic_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1734,7 +1846,7 @@ func (x *TopicTakeRequest) String() string {
 func (*TopicTakeRequest) ProtoMessage() {}
 
 func (x *TopicTakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[22]
+	mi := &file_topic_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1747,7 +1859,7 @@ func (x *TopicTakeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicTakeRequest.ProtoReflect.Descriptor instead.
 func (*TopicTakeRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{22}
+	return file_topic_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TopicTakeRequest) GetHeader() *Header {
@@ -1840,7 +1952,7 @@ type TopicTakeReply struct {
 
 func (x *TopicTakeReply) Reset() {
 	*x = TopicTakeReply{}
-	mi := &file_topic_service_proto_msgTypes[23]
+	mi := &file_topic_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1852,7 +1964,7 @@ func (x *TopicTakeReply) String() string {
 func (*TopicTakeReply) ProtoMessage() {}
 
 func (x *TopicTakeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[23]
+	mi := &file_topic_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1865,7 +1977,7 @@ func (x *TopicTakeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicTakeReply.ProtoReflect.Descriptor instead.
 func (*TopicTakeReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{23}
+	return file_topic_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *TopicTakeReply) GetMessages() []*TopicDelivered {
@@ -1908,7 +2020,7 @@ type TopicDelivered struct {
 
 func (x *TopicDelivered) Reset() {
 	*x = TopicDelivered{}
-	mi := &file_topic_service_proto_msgTypes[24]
+	mi := &file_topic_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1920,7 +2032,7 @@ func (x *TopicDelivered) String() string {
 func (*TopicDelivered) ProtoMessage() {}
 
 func (x *TopicDelivered) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[24]
+	mi := &file_topic_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1933,7 +2045,7 @@ func (x *TopicDelivered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDelivered.ProtoReflect.Descriptor instead.
 func (*TopicDelivered) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{24}
+	return file_topic_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *TopicDelivered) GetId() *TopicLease {
@@ -1980,7 +2092,7 @@ type TopicSettleRequest struct {
 
 func (x *TopicSettleRequest) Reset() {
 	*x = TopicSettleRequest{}
-	mi := &file_topic_service_proto_msgTypes[25]
+	mi := &file_topic_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1992,7 +2104,7 @@ func (x *TopicSettleRequest) String() string {
 func (*TopicSettleRequest) ProtoMessage() {}
 
 func (x *TopicSettleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[25]
+	mi := &file_topic_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2005,7 +2117,7 @@ func (x *TopicSettleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSettleRequest.ProtoReflect.Descriptor instead.
 func (*TopicSettleRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{25}
+	return file_topic_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *TopicSettleRequest) GetHeader() *Header {
@@ -2072,7 +2184,7 @@ type TopicSettleReply struct {
 
 func (x *TopicSettleReply) Reset() {
 	*x = TopicSettleReply{}
-	mi := &file_topic_service_proto_msgTypes[26]
+	mi := &file_topic_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2084,7 +2196,7 @@ func (x *TopicSettleReply) String() string {
 func (*TopicSettleReply) ProtoMessage() {}
 
 func (x *TopicSettleReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[26]
+	mi := &file_topic_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2097,7 +2209,7 @@ func (x *TopicSettleReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSettleReply.ProtoReflect.Descriptor instead.
 func (*TopicSettleReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{26}
+	return file_topic_service_proto_rawDescGZIP(), []int{28}
 }
 
 type TopicWaitReply struct {
@@ -2109,7 +2221,7 @@ type TopicWaitReply struct {
 
 func (x *TopicWaitReply) Reset() {
 	*x = TopicWaitReply{}
-	mi := &file_topic_service_proto_msgTypes[27]
+	mi := &file_topic_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2121,7 +2233,7 @@ func (x *TopicWaitReply) String() string {
 func (*TopicWaitReply) ProtoMessage() {}
 
 func (x *TopicWaitReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[27]
+	mi := &file_topic_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2134,7 +2246,7 @@ func (x *TopicWaitReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicWaitReply.ProtoReflect.Descriptor instead.
 func (*TopicWaitReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{27}
+	return file_topic_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *TopicWaitReply) GetReady() bool {
@@ -2251,7 +2363,14 @@ const file_topic_service_proto_rawDesc = "" +
 	"\tas_member\x18\x04 \x01(\bR\basMember\"}\n" +
 	"\x11TopicOffsetsReply\x124\n" +
 	"\aoffsets\x18\x01 \x03(\v2\x1a.dc.command.v1.TopicOffsetR\aoffsets\x122\n" +
-	"\x06starts\x18\x02 \x03(\v2\x1a.dc.command.v1.TopicOffsetR\x06starts\"\xa9\x01\n" +
+	"\x06starts\x18\x02 \x03(\v2\x1a.dc.command.v1.TopicOffsetR\x06starts\"y\n" +
+	"\x14TopicStartingRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
+	"\x03uid\x18\x02 \x01(\rR\x03uid\x12\x16\n" +
+	"\x06client\x18\x03 \x01(\x06R\x06client\x12\x10\n" +
+	"\x03add\x18\x04 \x03(\tR\x03add\",\n" +
+	"\x12TopicStartingReply\x12\x16\n" +
+	"\x06topics\x18\x01 \x03(\tR\x06topics\"\xa9\x01\n" +
 	"\x11TopicGroupRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12%\n" +
 	"\x05topic\x18\x02 \x01(\v2\x0f.dc.v1.TopicRefR\x05topic\x12\x14\n" +
@@ -2334,7 +2453,7 @@ const file_topic_service_proto_rawDesc = "" +
 	"\x10OUTCOME_POSTPONE\x10\a\"\x12\n" +
 	"\x10TopicSettleReply\"&\n" +
 	"\x0eTopicWaitReply\x12\x14\n" +
-	"\x05ready\x18\x01 \x01(\bR\x05ready2\xfc\x06\n" +
+	"\x05ready\x18\x01 \x01(\bR\x05ready2\xc0\a\n" +
 	"\x06Topics\x12?\n" +
 	"\x06Change\x12\x19.dc.v1.TopicChangeRequest\x1a\x1a.dc.command.v1.TopicResult\x12A\n" +
 	"\aReceipt\x12\x1a.dc.v1.TopicReceiptRequest\x1a\x1a.dc.command.v1.TopicResult\x12?\n" +
@@ -2346,7 +2465,8 @@ const file_topic_service_proto_rawDesc = "" +
 	"\x06Groups\x12\x19.dc.v1.TopicGroupsRequest\x1a\x17.dc.v1.TopicGroupsReply\x12L\n" +
 	"\rGroupSettings\x12\x18.dc.v1.TopicGroupRequest\x1a!.dc.command.v1.TopicGroupSettings\x12=\n" +
 	"\tGroupStat\x12\x18.dc.v1.TopicGroupRequest\x1a\x16.dc.v1.TopicGroupReply\x12?\n" +
-	"\aOffsets\x12\x1a.dc.v1.TopicOffsetsRequest\x1a\x18.dc.v1.TopicOffsetsReply\x126\n" +
+	"\aOffsets\x12\x1a.dc.v1.TopicOffsetsRequest\x1a\x18.dc.v1.TopicOffsetsReply\x12B\n" +
+	"\bStarting\x12\x1b.dc.v1.TopicStartingRequest\x1a\x19.dc.v1.TopicStartingReply\x126\n" +
 	"\x04Take\x12\x17.dc.v1.TopicTakeRequest\x1a\x15.dc.v1.TopicTakeReply\x12<\n" +
 	"\x06Settle\x12\x19.dc.v1.TopicSettleRequest\x1a\x17.dc.v1.TopicSettleReply\x129\n" +
 	"\x04Wait\x12\x18.dc.v1.TopicGroupRequest\x1a\x15.dc.v1.TopicWaitReply0\x01B\x14Z\x12missingos/srv/dcpbb\x06proto3"
@@ -2364,7 +2484,7 @@ func file_topic_service_proto_rawDescGZIP() []byte {
 }
 
 var file_topic_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_topic_service_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_topic_service_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_topic_service_proto_goTypes = []any{
 	(TopicSettleRequest_Outcome)(0),    // 0: dc.v1.TopicSettleRequest.Outcome
 	(*TopicRef)(nil),                   // 1: dc.v1.TopicRef
@@ -2384,95 +2504,100 @@ var file_topic_service_proto_goTypes = []any{
 	(*TopicGroupsReply)(nil),           // 15: dc.v1.TopicGroupsReply
 	(*TopicOffsetsRequest)(nil),        // 16: dc.v1.TopicOffsetsRequest
 	(*TopicOffsetsReply)(nil),          // 17: dc.v1.TopicOffsetsReply
-	(*TopicGroupRequest)(nil),          // 18: dc.v1.TopicGroupRequest
-	(*TopicGroupReply)(nil),            // 19: dc.v1.TopicGroupReply
-	(*TopicStanding)(nil),              // 20: dc.v1.TopicStanding
-	(*TopicMember)(nil),                // 21: dc.v1.TopicMember
-	(*TopicLease)(nil),                 // 22: dc.v1.TopicLease
-	(*TopicTakeRequest)(nil),           // 23: dc.v1.TopicTakeRequest
-	(*TopicTakeReply)(nil),             // 24: dc.v1.TopicTakeReply
-	(*TopicDelivered)(nil),             // 25: dc.v1.TopicDelivered
-	(*TopicSettleRequest)(nil),         // 26: dc.v1.TopicSettleRequest
-	(*TopicSettleReply)(nil),           // 27: dc.v1.TopicSettleReply
-	(*TopicWaitReply)(nil),             // 28: dc.v1.TopicWaitReply
-	(*Header)(nil),                     // 29: dc.v1.Header
-	(*command.TopicCommand)(nil),       // 30: dc.command.v1.TopicCommand
-	(*command.TopicTicket)(nil),        // 31: dc.command.v1.TopicTicket
-	(*command.TopicDeliver)(nil),       // 32: dc.command.v1.TopicDeliver
-	(*command.TopicCursor)(nil),        // 33: dc.command.v1.TopicCursor
-	(*command.TopicState)(nil),         // 34: dc.command.v1.TopicState
-	(*command.TopicGroupSettings)(nil), // 35: dc.command.v1.TopicGroupSettings
-	(*command.TopicRecord)(nil),        // 36: dc.command.v1.TopicRecord
-	(*command.TopicOffset)(nil),        // 37: dc.command.v1.TopicOffset
-	(*command.TopicResult)(nil),        // 38: dc.command.v1.TopicResult
+	(*TopicStartingRequest)(nil),       // 18: dc.v1.TopicStartingRequest
+	(*TopicStartingReply)(nil),         // 19: dc.v1.TopicStartingReply
+	(*TopicGroupRequest)(nil),          // 20: dc.v1.TopicGroupRequest
+	(*TopicGroupReply)(nil),            // 21: dc.v1.TopicGroupReply
+	(*TopicStanding)(nil),              // 22: dc.v1.TopicStanding
+	(*TopicMember)(nil),                // 23: dc.v1.TopicMember
+	(*TopicLease)(nil),                 // 24: dc.v1.TopicLease
+	(*TopicTakeRequest)(nil),           // 25: dc.v1.TopicTakeRequest
+	(*TopicTakeReply)(nil),             // 26: dc.v1.TopicTakeReply
+	(*TopicDelivered)(nil),             // 27: dc.v1.TopicDelivered
+	(*TopicSettleRequest)(nil),         // 28: dc.v1.TopicSettleRequest
+	(*TopicSettleReply)(nil),           // 29: dc.v1.TopicSettleReply
+	(*TopicWaitReply)(nil),             // 30: dc.v1.TopicWaitReply
+	(*Header)(nil),                     // 31: dc.v1.Header
+	(*command.TopicCommand)(nil),       // 32: dc.command.v1.TopicCommand
+	(*command.TopicTicket)(nil),        // 33: dc.command.v1.TopicTicket
+	(*command.TopicDeliver)(nil),       // 34: dc.command.v1.TopicDeliver
+	(*command.TopicCursor)(nil),        // 35: dc.command.v1.TopicCursor
+	(*command.TopicState)(nil),         // 36: dc.command.v1.TopicState
+	(*command.TopicGroupSettings)(nil), // 37: dc.command.v1.TopicGroupSettings
+	(*command.TopicRecord)(nil),        // 38: dc.command.v1.TopicRecord
+	(*command.TopicOffset)(nil),        // 39: dc.command.v1.TopicOffset
+	(*command.TopicResult)(nil),        // 40: dc.command.v1.TopicResult
 }
 var file_topic_service_proto_depIdxs = []int32{
-	29, // 0: dc.v1.TopicChangeRequest.header:type_name -> dc.v1.Header
-	30, // 1: dc.v1.TopicChangeRequest.command:type_name -> dc.command.v1.TopicCommand
-	29, // 2: dc.v1.TopicReceiptRequest.header:type_name -> dc.v1.Header
-	31, // 3: dc.v1.TopicReceiptRequest.from:type_name -> dc.command.v1.TopicTicket
-	29, // 4: dc.v1.TopicDeliverRequest.header:type_name -> dc.v1.Header
-	32, // 5: dc.v1.TopicDeliverRequest.parcels:type_name -> dc.command.v1.TopicDeliver
-	29, // 6: dc.v1.TopicStatRequest.header:type_name -> dc.v1.Header
-	33, // 7: dc.v1.TopicStatRequest.await:type_name -> dc.command.v1.TopicCursor
-	34, // 8: dc.v1.TopicStatReply.state:type_name -> dc.command.v1.TopicState
+	31, // 0: dc.v1.TopicChangeRequest.header:type_name -> dc.v1.Header
+	32, // 1: dc.v1.TopicChangeRequest.command:type_name -> dc.command.v1.TopicCommand
+	31, // 2: dc.v1.TopicReceiptRequest.header:type_name -> dc.v1.Header
+	33, // 3: dc.v1.TopicReceiptRequest.from:type_name -> dc.command.v1.TopicTicket
+	31, // 4: dc.v1.TopicDeliverRequest.header:type_name -> dc.v1.Header
+	34, // 5: dc.v1.TopicDeliverRequest.parcels:type_name -> dc.command.v1.TopicDeliver
+	31, // 6: dc.v1.TopicStatRequest.header:type_name -> dc.v1.Header
+	35, // 7: dc.v1.TopicStatRequest.await:type_name -> dc.command.v1.TopicCursor
+	36, // 8: dc.v1.TopicStatReply.state:type_name -> dc.command.v1.TopicState
 	11, // 9: dc.v1.TopicStatReply.partitions:type_name -> dc.v1.TopicPartition
-	35, // 10: dc.v1.TopicStatReply.group:type_name -> dc.command.v1.TopicGroupSettings
-	29, // 11: dc.v1.TopicChangesRequest.header:type_name -> dc.v1.Header
+	37, // 10: dc.v1.TopicStatReply.group:type_name -> dc.command.v1.TopicGroupSettings
+	31, // 11: dc.v1.TopicChangesRequest.header:type_name -> dc.v1.Header
 	9,  // 12: dc.v1.TopicChangesRequest.known:type_name -> dc.v1.TopicBounds
-	29, // 13: dc.v1.TopicFetchRequest.header:type_name -> dc.v1.Header
+	31, // 13: dc.v1.TopicFetchRequest.header:type_name -> dc.v1.Header
 	1,  // 14: dc.v1.TopicFetchRequest.topic:type_name -> dc.v1.TopicRef
-	36, // 15: dc.v1.TopicFetchReply.records:type_name -> dc.command.v1.TopicRecord
-	29, // 16: dc.v1.TopicGroupsRequest.header:type_name -> dc.v1.Header
-	29, // 17: dc.v1.TopicOffsetsRequest.header:type_name -> dc.v1.Header
+	38, // 15: dc.v1.TopicFetchReply.records:type_name -> dc.command.v1.TopicRecord
+	31, // 16: dc.v1.TopicGroupsRequest.header:type_name -> dc.v1.Header
+	31, // 17: dc.v1.TopicOffsetsRequest.header:type_name -> dc.v1.Header
 	1,  // 18: dc.v1.TopicOffsetsRequest.topic:type_name -> dc.v1.TopicRef
-	37, // 19: dc.v1.TopicOffsetsReply.offsets:type_name -> dc.command.v1.TopicOffset
-	37, // 20: dc.v1.TopicOffsetsReply.starts:type_name -> dc.command.v1.TopicOffset
-	29, // 21: dc.v1.TopicGroupRequest.header:type_name -> dc.v1.Header
-	1,  // 22: dc.v1.TopicGroupRequest.topic:type_name -> dc.v1.TopicRef
-	20, // 23: dc.v1.TopicGroupReply.partitions:type_name -> dc.v1.TopicStanding
-	21, // 24: dc.v1.TopicGroupReply.members:type_name -> dc.v1.TopicMember
-	29, // 25: dc.v1.TopicTakeRequest.header:type_name -> dc.v1.Header
-	1,  // 26: dc.v1.TopicTakeRequest.topic:type_name -> dc.v1.TopicRef
-	22, // 27: dc.v1.TopicTakeRequest.ack:type_name -> dc.v1.TopicLease
-	25, // 28: dc.v1.TopicTakeReply.messages:type_name -> dc.v1.TopicDelivered
-	22, // 29: dc.v1.TopicDelivered.id:type_name -> dc.v1.TopicLease
-	29, // 30: dc.v1.TopicSettleRequest.header:type_name -> dc.v1.Header
-	22, // 31: dc.v1.TopicSettleRequest.ids:type_name -> dc.v1.TopicLease
-	0,  // 32: dc.v1.TopicSettleRequest.outcome:type_name -> dc.v1.TopicSettleRequest.Outcome
-	2,  // 33: dc.v1.Topics.Change:input_type -> dc.v1.TopicChangeRequest
-	3,  // 34: dc.v1.Topics.Receipt:input_type -> dc.v1.TopicReceiptRequest
-	4,  // 35: dc.v1.Topics.Deliver:input_type -> dc.v1.TopicDeliverRequest
-	6,  // 36: dc.v1.Topics.Stat:input_type -> dc.v1.TopicStatRequest
-	8,  // 37: dc.v1.Topics.Changes:input_type -> dc.v1.TopicChangesRequest
-	12, // 38: dc.v1.Topics.Fetch:input_type -> dc.v1.TopicFetchRequest
-	12, // 39: dc.v1.Topics.Follow:input_type -> dc.v1.TopicFetchRequest
-	14, // 40: dc.v1.Topics.Groups:input_type -> dc.v1.TopicGroupsRequest
-	18, // 41: dc.v1.Topics.GroupSettings:input_type -> dc.v1.TopicGroupRequest
-	18, // 42: dc.v1.Topics.GroupStat:input_type -> dc.v1.TopicGroupRequest
-	16, // 43: dc.v1.Topics.Offsets:input_type -> dc.v1.TopicOffsetsRequest
-	23, // 44: dc.v1.Topics.Take:input_type -> dc.v1.TopicTakeRequest
-	26, // 45: dc.v1.Topics.Settle:input_type -> dc.v1.TopicSettleRequest
-	18, // 46: dc.v1.Topics.Wait:input_type -> dc.v1.TopicGroupRequest
-	38, // 47: dc.v1.Topics.Change:output_type -> dc.command.v1.TopicResult
-	38, // 48: dc.v1.Topics.Receipt:output_type -> dc.command.v1.TopicResult
-	5,  // 49: dc.v1.Topics.Deliver:output_type -> dc.v1.TopicDeliverReply
-	7,  // 50: dc.v1.Topics.Stat:output_type -> dc.v1.TopicStatReply
-	10, // 51: dc.v1.Topics.Changes:output_type -> dc.v1.TopicChangesReply
-	13, // 52: dc.v1.Topics.Fetch:output_type -> dc.v1.TopicFetchReply
-	13, // 53: dc.v1.Topics.Follow:output_type -> dc.v1.TopicFetchReply
-	15, // 54: dc.v1.Topics.Groups:output_type -> dc.v1.TopicGroupsReply
-	35, // 55: dc.v1.Topics.GroupSettings:output_type -> dc.command.v1.TopicGroupSettings
-	19, // 56: dc.v1.Topics.GroupStat:output_type -> dc.v1.TopicGroupReply
-	17, // 57: dc.v1.Topics.Offsets:output_type -> dc.v1.TopicOffsetsReply
-	24, // 58: dc.v1.Topics.Take:output_type -> dc.v1.TopicTakeReply
-	27, // 59: dc.v1.Topics.Settle:output_type -> dc.v1.TopicSettleReply
-	28, // 60: dc.v1.Topics.Wait:output_type -> dc.v1.TopicWaitReply
-	47, // [47:61] is the sub-list for method output_type
-	33, // [33:47] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	39, // 19: dc.v1.TopicOffsetsReply.offsets:type_name -> dc.command.v1.TopicOffset
+	39, // 20: dc.v1.TopicOffsetsReply.starts:type_name -> dc.command.v1.TopicOffset
+	31, // 21: dc.v1.TopicStartingRequest.header:type_name -> dc.v1.Header
+	31, // 22: dc.v1.TopicGroupRequest.header:type_name -> dc.v1.Header
+	1,  // 23: dc.v1.TopicGroupRequest.topic:type_name -> dc.v1.TopicRef
+	22, // 24: dc.v1.TopicGroupReply.partitions:type_name -> dc.v1.TopicStanding
+	23, // 25: dc.v1.TopicGroupReply.members:type_name -> dc.v1.TopicMember
+	31, // 26: dc.v1.TopicTakeRequest.header:type_name -> dc.v1.Header
+	1,  // 27: dc.v1.TopicTakeRequest.topic:type_name -> dc.v1.TopicRef
+	24, // 28: dc.v1.TopicTakeRequest.ack:type_name -> dc.v1.TopicLease
+	27, // 29: dc.v1.TopicTakeReply.messages:type_name -> dc.v1.TopicDelivered
+	24, // 30: dc.v1.TopicDelivered.id:type_name -> dc.v1.TopicLease
+	31, // 31: dc.v1.TopicSettleRequest.header:type_name -> dc.v1.Header
+	24, // 32: dc.v1.TopicSettleRequest.ids:type_name -> dc.v1.TopicLease
+	0,  // 33: dc.v1.TopicSettleRequest.outcome:type_name -> dc.v1.TopicSettleRequest.Outcome
+	2,  // 34: dc.v1.Topics.Change:input_type -> dc.v1.TopicChangeRequest
+	3,  // 35: dc.v1.Topics.Receipt:input_type -> dc.v1.TopicReceiptRequest
+	4,  // 36: dc.v1.Topics.Deliver:input_type -> dc.v1.TopicDeliverRequest
+	6,  // 37: dc.v1.Topics.Stat:input_type -> dc.v1.TopicStatRequest
+	8,  // 38: dc.v1.Topics.Changes:input_type -> dc.v1.TopicChangesRequest
+	12, // 39: dc.v1.Topics.Fetch:input_type -> dc.v1.TopicFetchRequest
+	12, // 40: dc.v1.Topics.Follow:input_type -> dc.v1.TopicFetchRequest
+	14, // 41: dc.v1.Topics.Groups:input_type -> dc.v1.TopicGroupsRequest
+	20, // 42: dc.v1.Topics.GroupSettings:input_type -> dc.v1.TopicGroupRequest
+	20, // 43: dc.v1.Topics.GroupStat:input_type -> dc.v1.TopicGroupRequest
+	16, // 44: dc.v1.Topics.Offsets:input_type -> dc.v1.TopicOffsetsRequest
+	18, // 45: dc.v1.Topics.Starting:input_type -> dc.v1.TopicStartingRequest
+	25, // 46: dc.v1.Topics.Take:input_type -> dc.v1.TopicTakeRequest
+	28, // 47: dc.v1.Topics.Settle:input_type -> dc.v1.TopicSettleRequest
+	20, // 48: dc.v1.Topics.Wait:input_type -> dc.v1.TopicGroupRequest
+	40, // 49: dc.v1.Topics.Change:output_type -> dc.command.v1.TopicResult
+	40, // 50: dc.v1.Topics.Receipt:output_type -> dc.command.v1.TopicResult
+	5,  // 51: dc.v1.Topics.Deliver:output_type -> dc.v1.TopicDeliverReply
+	7,  // 52: dc.v1.Topics.Stat:output_type -> dc.v1.TopicStatReply
+	10, // 53: dc.v1.Topics.Changes:output_type -> dc.v1.TopicChangesReply
+	13, // 54: dc.v1.Topics.Fetch:output_type -> dc.v1.TopicFetchReply
+	13, // 55: dc.v1.Topics.Follow:output_type -> dc.v1.TopicFetchReply
+	15, // 56: dc.v1.Topics.Groups:output_type -> dc.v1.TopicGroupsReply
+	37, // 57: dc.v1.Topics.GroupSettings:output_type -> dc.command.v1.TopicGroupSettings
+	21, // 58: dc.v1.Topics.GroupStat:output_type -> dc.v1.TopicGroupReply
+	17, // 59: dc.v1.Topics.Offsets:output_type -> dc.v1.TopicOffsetsReply
+	19, // 60: dc.v1.Topics.Starting:output_type -> dc.v1.TopicStartingReply
+	26, // 61: dc.v1.Topics.Take:output_type -> dc.v1.TopicTakeReply
+	29, // 62: dc.v1.Topics.Settle:output_type -> dc.v1.TopicSettleReply
+	30, // 63: dc.v1.Topics.Wait:output_type -> dc.v1.TopicWaitReply
+	49, // [49:64] is the sub-list for method output_type
+	34, // [34:49] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_topic_service_proto_init() }
@@ -2492,7 +2617,7 @@ func file_topic_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_topic_service_proto_rawDesc), len(file_topic_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   28,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -33,6 +33,7 @@ const (
 	Topics_GroupSettings_FullMethodName = "/dc.v1.Topics/GroupSettings"
 	Topics_GroupStat_FullMethodName     = "/dc.v1.Topics/GroupStat"
 	Topics_Offsets_FullMethodName       = "/dc.v1.Topics/Offsets"
+	Topics_Starting_FullMethodName      = "/dc.v1.Topics/Starting"
 	Topics_Take_FullMethodName          = "/dc.v1.Topics/Take"
 	Topics_Settle_FullMethodName        = "/dc.v1.Topics/Settle"
 	Topics_Wait_FullMethodName          = "/dc.v1.Topics/Wait"
@@ -60,6 +61,8 @@ type TopicsClient interface {
 	GroupStat(ctx context.Context, in *TopicGroupRequest, opts ...grpc.CallOption) (*TopicGroupReply, error)
 	// Offsets gives what Kafka's clients have committed. It needs the format of 0.13.
 	Offsets(ctx context.Context, in *TopicOffsetsRequest, opts ...grpc.CallOption) (*TopicOffsetsReply, error)
+	// Starting tells a daemon in which topics a client of Kafka is choosing where to start. It needs the format of 0.15.
+	Starting(ctx context.Context, in *TopicStartingRequest, opts ...grpc.CallOption) (*TopicStartingReply, error)
 	Take(ctx context.Context, in *TopicTakeRequest, opts ...grpc.CallOption) (*TopicTakeReply, error)
 	Settle(ctx context.Context, in *TopicSettleRequest, opts ...grpc.CallOption) (*TopicSettleReply, error)
 	// Wait sends signs of life until it is this reader's turn for a message.
@@ -193,6 +196,16 @@ func (c *topicsClient) Offsets(ctx context.Context, in *TopicOffsetsRequest, opt
 	return out, nil
 }
 
+func (c *topicsClient) Starting(ctx context.Context, in *TopicStartingRequest, opts ...grpc.CallOption) (*TopicStartingReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TopicStartingReply)
+	err := c.cc.Invoke(ctx, Topics_Starting_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *topicsClient) Take(ctx context.Context, in *TopicTakeRequest, opts ...grpc.CallOption) (*TopicTakeReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TopicTakeReply)
@@ -254,6 +267,8 @@ type TopicsServer interface {
 	GroupStat(context.Context, *TopicGroupRequest) (*TopicGroupReply, error)
 	// Offsets gives what Kafka's clients have committed. It needs the format of 0.13.
 	Offsets(context.Context, *TopicOffsetsRequest) (*TopicOffsetsReply, error)
+	// Starting tells a daemon in which topics a client of Kafka is choosing where to start. It needs the format of 0.15.
+	Starting(context.Context, *TopicStartingRequest) (*TopicStartingReply, error)
 	Take(context.Context, *TopicTakeRequest) (*TopicTakeReply, error)
 	Settle(context.Context, *TopicSettleRequest) (*TopicSettleReply, error)
 	// Wait sends signs of life until it is this reader's turn for a message.
@@ -300,6 +315,9 @@ func (UnimplementedTopicsServer) GroupStat(context.Context, *TopicGroupRequest) 
 }
 func (UnimplementedTopicsServer) Offsets(context.Context, *TopicOffsetsRequest) (*TopicOffsetsReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Offsets not implemented")
+}
+func (UnimplementedTopicsServer) Starting(context.Context, *TopicStartingRequest) (*TopicStartingReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Starting not implemented")
 }
 func (UnimplementedTopicsServer) Take(context.Context, *TopicTakeRequest) (*TopicTakeReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Take not implemented")
@@ -522,6 +540,24 @@ func _Topics_Offsets_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Topics_Starting_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TopicStartingRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TopicsServer).Starting(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Topics_Starting_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TopicsServer).Starting(ctx, req.(*TopicStartingRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Topics_Take_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(TopicTakeRequest)
 	if err := dec(in); err != nil {
@@ -615,6 +651,10 @@ var Topics_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Offsets",
 			Handler:    _Topics_Offsets_Handler,
+		},
+		{
+			MethodName: "Starting",
+			Handler:    _Topics_Starting_Handler,
 		},
 		{
 			MethodName: "Take",

@@ -53,6 +53,8 @@ func (s *Service) Guard() guard.Table {
 
 		dcpb.Topics_Deliver_FullMethodName: {Class: guard.Members},
 		dcpb.Topics_Changes_FullMethodName: {Class: guard.Members},
+
+		dcpb.Topics_Starting_FullMethodName: {Class: guard.Members},
 	}
 }
 

@@ -1456,14 +1456,16 @@ func (x *TopicSeek) GetCursors() []*TopicCursor {
 
 // TopicGroup is the record of a consumer group, for the partitions in one Raft group.
 type TopicGroup struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"` // names its rows
-	Settings      *TopicGroupSettings    `protobuf:"bytes,2,opt,name=settings,proto3" json:"settings,omitempty"`
-	Progress      *TopicProgress         `protobuf:"bytes,3,opt,name=progress,proto3" json:"progress,omitempty"`
-	CreatedMs     uint64                 `protobuf:"varint,4,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
-	Fence         *TopicStamp            `protobuf:"bytes,50,opt,name=fence,proto3" json:"fence,omitempty"`             // present once Kafka's clients use the group; earlier commits are refused
-	Membership    uint64                 `protobuf:"fixed64,51,opt,name=membership,proto3" json:"membership,omitempty"` // of the latest generation; format 0.14, like the next
-	Starts        []*TopicOffset         `protobuf:"bytes,52,rep,name=starts,proto3" json:"starts,omitempty"`           // the ends of partitions that were empty when a generation of that membership began
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Id         uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"` // names its rows
+	Settings   *TopicGroupSettings    `protobuf:"bytes,2,opt,name=settings,proto3" json:"settings,omitempty"`
+	Progress   *TopicProgress         `protobuf:"bytes,3,opt,name=progress,proto3" json:"progress,omitempty"`
+	CreatedMs  uint64                 `protobuf:"varint,4,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
+	Fence      *TopicStamp            `protobuf:"bytes,50,opt,name=fence,proto3" json:"fence,omitempty"`             // present once Kafka's clients use the group; earlier commits are refused
+	Membership uint64                 `protobuf:"fixed64,51,opt,name=membership,proto3" json:"membership,omitempty"` // of the latest generation; format 0.14, like the next
+	// The ends of partitions that were empty when a generation of that membership began, and without a stamp those of
+	// TopicCommit.starts.
+	Starts        []*TopicOffset `protobuf:"bytes,52,rep,name=starts,proto3" json:"starts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1913,6 +1915,7 @@ type TopicCommit struct {
 	Offsets         []*TopicOffset         `protobuf:"bytes,4,rep,name=offsets,proto3" json:"offsets,omitempty"`
 	Claim           bool                   `protobuf:"varint,5,opt,name=claim,proto3" json:"claim,omitempty"`            // without it, a group that Kafka's clients have not used counts as missing
 	Membership      uint64                 `protobuf:"fixed64,6,opt,name=membership,proto3" json:"membership,omitempty"` // of a generation, as in KafkaMember; format 0.14
+	Starts          []*TopicOffset         `protobuf:"bytes,7,rep,name=starts,proto3" json:"starts,omitempty"`           // where members of that membership have begun to read; format 0.15
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1987,6 +1990,13 @@ func (x *TopicCommit) GetMembership() uint64 {
 		return x.Membership
 	}
 	return 0
+}
+
+func (x *TopicCommit) GetStarts() []*TopicOffset {
+	if x != nil {
+		return x.Starts
+	}
+	return nil
 }
 
 // TopicOffset is a committed offset.
@@ -2935,7 +2945,7 @@ const file_topic_proto_rawDesc = "" +
 	"\n" +
 	"TopicStamp\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x16\n" +
-	"\x06serial\x18\x02 \x01(\x04R\x06serial\"\xe9\x01\n" +
+	"\x06serial\x18\x02 \x01(\x04R\x06serial\"\x9d\x02\n" +
 	"\vTopicCommit\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
 	"\x10settings_version\x18\x02 \x01(\x04R\x0fsettingsVersion\x12/\n" +
@@ -2944,7 +2954,8 @@ const file_topic_proto_rawDesc = "" +
 	"\x05claim\x18\x05 \x01(\bR\x05claim\x12\x1e\n" +
 	"\n" +
 	"membership\x18\x06 \x01(\x06R\n" +
-	"membership\"\x90\x01\n" +
+	"membership\x122\n" +
+	"\x06starts\x18\a \x03(\v2\x1a.dc.command.v1.TopicOffsetR\x06starts\"\x90\x01\n" +
 	"\vTopicOffset\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x12R\x06offset\x12\x1a\n" +
@@ -3089,18 +3100,19 @@ var file_topic_proto_depIdxs = []int32{
 	17, // 29: dc.command.v1.KafkaMember.protocols:type_name -> dc.command.v1.KafkaProtocol
 	18, // 30: dc.command.v1.TopicCommit.stamp:type_name -> dc.command.v1.TopicStamp
 	20, // 31: dc.command.v1.TopicCommit.offsets:type_name -> dc.command.v1.TopicOffset
-	18, // 32: dc.command.v1.TopicOffset.stamp:type_name -> dc.command.v1.TopicStamp
-	22, // 33: dc.command.v1.TopicProgress.cursors:type_name -> dc.command.v1.TopicCursor
-	23, // 34: dc.command.v1.TopicCursor.backlogs:type_name -> dc.command.v1.TopicBacklog
-	21, // 35: dc.command.v1.TopicDeal.progress:type_name -> dc.command.v1.TopicProgress
-	6,  // 36: dc.command.v1.TopicDeal.dead_letters:type_name -> dc.command.v1.TopicPart
-	27, // 37: dc.command.v1.TopicCompact.records:type_name -> dc.command.v1.TopicRecord
-	4,  // 38: dc.command.v1.TopicDeliver.first:type_name -> dc.command.v1.TopicTicket
-	39, // [39:39] is the sub-list for method output_type
-	39, // [39:39] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	20, // 32: dc.command.v1.TopicCommit.starts:type_name -> dc.command.v1.TopicOffset
+	18, // 33: dc.command.v1.TopicOffset.stamp:type_name -> dc.command.v1.TopicStamp
+	22, // 34: dc.command.v1.TopicProgress.cursors:type_name -> dc.command.v1.TopicCursor
+	23, // 35: dc.command.v1.TopicCursor.backlogs:type_name -> dc.command.v1.TopicBacklog
+	21, // 36: dc.command.v1.TopicDeal.progress:type_name -> dc.command.v1.TopicProgress
+	6,  // 37: dc.command.v1.TopicDeal.dead_letters:type_name -> dc.command.v1.TopicPart
+	27, // 38: dc.command.v1.TopicCompact.records:type_name -> dc.command.v1.TopicRecord
+	4,  // 39: dc.command.v1.TopicDeliver.first:type_name -> dc.command.v1.TopicTicket
+	40, // [40:40] is the sub-list for method output_type
+	40, // [40:40] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_topic_proto_init() }

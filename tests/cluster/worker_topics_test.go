@@ -15,6 +15,7 @@ import (
 func init() {
 	rows := map[string]workerAccess{
 		dcpb.Topics_Deliver_FullMethodName: closed, dcpb.Topics_Changes_FullMethodName: closed,
+		dcpb.Topics_Starting_FullMethodName: closed,
 	}
 	everyMethod(rows, asUser, "dc.v1.Topics", "Change", "Receipt", "Stat", "Fetch", "Follow", "Groups", "GroupSettings",
 		"GroupStat", "Offsets", "Take", "Settle", "Wait")
