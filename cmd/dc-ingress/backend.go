@@ -218,7 +218,7 @@ func (c *connection) roundTrip(x *exchange, r *http.Request, safe bool) (respons
 		return response, nil
 	}
 	body.Reader, body.reusable, body.complete = response.Body, !response.Close, response.Body == http.NoBody
-	response.Body = body
+	response.Body, body.answer = body, response
 	return response, nil
 }
 
@@ -244,6 +244,7 @@ type responseBody struct {
 	io.Reader
 	c                  *connection
 	x                  *exchange
+	answer             *http.Response
 	unwatch            func() bool // returns false if the client has left, and after the first call
 	reusable, complete bool
 	closed             atomic.Bool
@@ -258,7 +259,8 @@ func (b *responseBody) Read(p []byte) (int, error) {
 func (b *responseBody) Close() error {
 	switch c := b.c; {
 	case b.closed.Swap(true):
-	case b.unwatch() && b.complete && (b.x.upload == nil || b.x.finishUpload()) && b.reusable && c.in.Buffered() == 0:
+	case b.unwatch() && b.complete && (b.x.upload == nil || b.x.finishUpload(b.answer)) &&
+		b.reusable && c.in.Buffered() == 0:
 		c.backend.putIdle(c)
 	default:
 		c.close()

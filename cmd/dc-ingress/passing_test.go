@@ -159,3 +159,29 @@ func TestARouteHasItsOwnTimeout(t *testing.T) {
 	r.want(r.do(r.request("GET", r.plain, "a", nil)), "504")
 	r.want(r.do(r.request("POST", r.plain, "a", strings.NewReader("body"))), "504")
 }
+
+// The client sends the rest of its body only when the answer has ended, or when that has no body, after a pause.
+func TestAnAcceptedUploadMayPause(t *testing.T) {
+	r := newRig(t)
+	got := make(chan string, 2)
+	r.set(routeTo("a", "/", r.rawTask(func(c net.Conn, in *bufio.Reader) {
+		q := must(http.ReadRequest(in))
+		if q.URL.Path == "/empty" {
+			fmt.Fprint(c, "HTTP/1.1 204 No Content\r\n\r\n")
+		} else {
+			fmt.Fprint(c, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nSum: 7\r\n\r\n")
+		}
+		body, err := io.ReadAll(q.Body)
+		got <- fmt.Sprintf("%s %v", body, err)
+	})))
+	const rest = " HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n"
+	empty, _ := r.begin("POST /empty" + rest)
+	c, response := r.begin("POST /" + rest)
+	r.want(string(must(io.ReadAll(response.Body)))+response.Trailer.Get("Sum"), "ok7")
+	for _, c := range []net.Conn{empty, c} {
+		fmt.Fprint(c, "1\r\nb\r\n0\r\n\r\n")
+		r.want(<-got, "ab <nil>")
+	}
+	after, _ := io.ReadAll(c)
+	r.want(string(after), "")
+}

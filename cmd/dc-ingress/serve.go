@@ -107,6 +107,9 @@ func (s *server) run(ctx context.Context, fail context.CancelCauseFunc, listener
 	web := &http.Server{
 		Handler: s, Protocols: &protocols, ErrorLog: log.New(s.log, "", 0), MaxHeaderBytes: MaxHeaderBytes,
 		ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout,
+		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
+			return context.WithValue(ctx, socketKey{}, c)
+		},
 	}
 	secure := &tls.Config{GetCertificate: s.certificateFor, NextProtos: []string{"h2", "http/1.1"}}
 	for i, l := range listeners {

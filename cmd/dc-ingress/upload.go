@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httputil"
 	"net/url"
@@ -15,7 +16,7 @@ import (
 )
 
 const (
-	// After a task's whole answer, a client may pause for acceptedTimeout in a body of unknown length. It may wait
+	// After a task's whole answer, a client that pauses for acceptedTimeout in a body of unknown length may be waiting
 	// for the end of the response, which net/http sends only when the body can no longer be read.
 	acceptedTimeout = 5 * time.Second
 	// A body that the task has refused is discarded for up to discardFor, until the client pauses for discardTimeout.
@@ -148,7 +149,7 @@ func (u *upload) answered(err error) error {
 
 // finishUpload follows the task's whole answer, and tells whether the task has been sent the whole request. One that
 // has reported success may still be reading.
-func (x *exchange) finishUpload() bool {
+func (x *exchange) finishUpload(answer *http.Response) bool {
 	select {
 	case <-x.upload.done:
 	default:
@@ -156,14 +157,46 @@ func (x *exchange) finishUpload() bool {
 			return false
 		}
 		_ = x.FlushError()
-		hasEnded := x.request.ProtoMajor == 1 && x.Header().Get("Content-Length") != "" // as far as the client can tell
-		if x.request.ContentLength < 0 && !hasEnded {
+		switch {
+		case x.request.ContentLength >= 0:
+		case x.request.ProtoMajor != 1:
 			x.body.setTimeout(acceptedTimeout)
+		case answer.ContentLength < 0 && x.request.Method != http.MethodHead && x.awaitPause():
+			x.endChunks(answer.Trailer)
 		}
 		<-x.upload.done
 	}
 	x.err = x.upload.err
 	return x.err == nil
+}
+
+// awaitPause returns false when the upload has ended without the client pausing for acceptedTimeout.
+func (x *exchange) awaitPause() bool {
+	for left := acceptedTimeout; left > 0; left = acceptedTimeout - x.body.pausedFor() {
+		select {
+		case <-x.upload.done:
+			return false
+		case <-time.After(left):
+		}
+	}
+	return true
+}
+
+// socketKey is that of a client's net.Conn in the contexts of its requests.
+type socketKey struct{}
+
+// endChunks ends a response of HTTP/1 that has been flushed, and waits for the upload. It then closes the connection,
+// on which net/http would end the response again.
+func (x *exchange) endChunks(trailer http.Header) {
+	socket := x.request.Context().Value(socketKey{}).(net.Conn)
+	defer socket.Close()
+	_ = socket.SetWriteDeadline(time.Now().Add(stallTimeout))
+	out := bufio.NewWriter(socket)
+	_, _ = out.WriteString("0\r\n")
+	_ = trailer.Write(out)
+	if _, _ = out.WriteString("\r\n"); out.Flush() == nil {
+		<-x.upload.done
+	}
 }
 
 // isUploading tells whether a task has been sent a request whose body has not been read to its end.
@@ -195,6 +228,7 @@ type requestBody struct {
 	control           *http.ResponseController // nil after the body's or the handler's end
 	timeout           time.Duration            // of each read
 	reading, complete bool
+	readBegan         time.Time
 }
 
 func newRequestBody(w http.ResponseWriter, body io.Reader) *requestBody {
@@ -205,7 +239,7 @@ func newRequestBody(w http.ResponseWriter, body io.Reader) *requestBody {
 
 func (b *requestBody) Read(p []byte) (int, error) {
 	b.mu.Lock()
-	b.reading = true
+	b.reading, b.readBegan = true, time.Now()
 	b.setDeadlineLocked(time.Now().Add(b.timeout))
 	b.mu.Unlock()
 	n, err := b.body.Read(p)
@@ -234,6 +268,15 @@ func (b *requestBody) setTimeout(timeout time.Duration) {
 	if b.reading {
 		b.setDeadlineLocked(time.Now().Add(timeout))
 	}
+}
+
+func (b *requestBody) pausedFor() time.Duration {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !b.reading {
+		return 0
+	}
+	return time.Since(b.readBegan)
 }
 
 func (b *requestBody) isComplete() bool {
