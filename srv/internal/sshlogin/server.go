@@ -14,6 +14,7 @@ import (
 	"missingos/srv/auth/authclient"
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/sshwire"
@@ -62,6 +63,7 @@ type call struct {
 	sshwire.Request
 	gateway  uint64 // the id of its job
 	settings sshwire.Settings
+	logins   *openLogins
 }
 
 // New starts nothing.
@@ -79,7 +81,7 @@ func (s *Server) Extension() driver.Extension {
 			return
 		}
 		// Root may have had another job of that name since an earlier release. It has no settings.
-		c := call{Config: &s.Config, gateway: t.Attempt.Job}
+		c := call{Config: &s.Config, gateway: t.Attempt.Job, logins: &openLogins{all: map[connection]openLogin{}}}
 		if json.Unmarshal([]byte(t.Spec.Env[sshwire.SettingsVariable]), &c.settings) == nil {
 			s.serving.Go(func() { s.attend(p, c) })
 		}
@@ -102,6 +104,7 @@ func (s *Server) attend(p *driver.Process, template call) {
 		case <-ctx.Done():
 		}
 	})
+	var requests sync.WaitGroup
 	for backoff := (retry.Backoff{First: 5 * time.Millisecond, Max: time.Second}); backoff.Wait(ctx); {
 		l, err := p.ListenInWorkDir(sshwire.DaemonSocket)
 		if err != nil {
@@ -109,10 +112,13 @@ func (s *Server) attend(p *driver.Process, template call) {
 		}
 		forget := context.AfterFunc(ctx, func() { l.Close() })
 		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
-			s.serving.Go(func() { s.serve(conn, template) })
+			requests.Go(func() { s.serve(conn, template) })
 		}
 		forget()
 		l.Close()
+	}
+	if requests.Wait(); chans.Closed(p.Done()) {
+		template.auditLeftLogins(p)
 	}
 }
 

@@ -177,8 +177,7 @@ func (c call) end(ctx context.Context) (done, error) {
 			c.Env.Log.Warn("cannot remove the job of an SSH session", "job", name, "err", err)
 		}
 	}
-	who := dc.Principal{Node: c.Env.Node, UID: c.End.UID, Via: &dc.Delegation{User: c.Login.User}}
-	c.audit(who, "logout "+shownName(c.Login.User), result)
+	c.auditLogout(c.End.UID, result)
 	return done{}, nil
 }
 

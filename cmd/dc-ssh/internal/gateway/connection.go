@@ -22,6 +22,7 @@ type connection struct {
 	end     context.CancelCauseFunc
 	task    task
 	helpers sync.WaitGroup // the goroutines that end with ctx and the client
+	dropped bool           // for want of memory; the server's mu guards it
 }
 
 func newConnection(ctx context.Context, l *login) *connection {
@@ -37,7 +38,7 @@ func (c *connection) serve(client ssh.Conn, offers <-chan ssh.NewChannel, reques
 	c.helpers.Go(func() { ssh.DiscardRequests(requests) }) // this refuses ssh -R
 	var channels sync.WaitGroup
 	for offer := next(c.ctx, offers); offer != nil; offer = next(c.ctx, offers) {
-		c.open(offer, &channels)
+		c.open(countedOffer{offer, &c.unreadBytes}, &channels)
 	}
 	c.helpers.Go(func() {
 		for offer := range offers {

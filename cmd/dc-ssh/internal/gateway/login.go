@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 
 	"golang.org/x/crypto/ssh"
 
@@ -21,6 +22,8 @@ type login struct {
 	key     ssh.PublicKey   // set once the client has signed with it, and the daemon has admitted it
 	uid     uint32
 	refusal error // the last
+
+	unreadBytes atomic.Int64 // from the client and from its task; see memory.go
 }
 
 // serve takes a connection from its first byte to its end.
@@ -29,7 +32,7 @@ func (s *server) serve(ctx context.Context, conn *stranger) {
 	l.request.Client, l.request.Server = conn.RemoteAddr().String(), conn.LocalAddr().String()
 	defer context.AfterFunc(ctx, conn.evict)()
 	spare := context.AfterFunc(conn.ctx, func() { conn.Close() })
-	client, channels, requests, err := ssh.NewServerConn(conn, l.config()) // after an error it has closed conn
+	client, channels, requests, err := ssh.NewServerConn(countedSocket{conn, l}, l.config()) // an error closes conn
 	spare()
 	if l.key == nil {
 		l.auditRefusal()

@@ -10,6 +10,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/crypto/ssh"
@@ -30,6 +31,7 @@ type server struct {
 
 	userConnections, userChannels counts
 	arrived                       chan struct{} // has a token after a login
+	receivedBytes                 atomic.Int64
 
 	mu   sync.Mutex
 	open map[*connection]struct{}

@@ -94,12 +94,12 @@ func (c *connection) linkTask(ctx context.Context, at *sshwire.Task) error {
 		}
 	}
 	// A client refuses all channels and requests that its server begins, so a task cannot reach the user's machine.
-	inner, offers, requests, err := ssh.NewClientConn(conn, at.Address, &ssh.ClientConfig{
+	inner, offers, requests, err := ssh.NewClientConn(countedSocket{conn, c.login}, at.Address, &ssh.ClientConfig{
 		User: c.request.Login.User, Auth: []ssh.AuthMethod{ssh.PublicKeys(c.taskKey)},
 		HostKeyCallback: ssh.FixedHostKey(hostKey),
 	})
 	if err == nil {
-		c.task.conn, c.task.client = conn, ssh.NewClient(inner, offers, requests)
+		c.task.conn, c.task.client = conn, ssh.NewClient(countedLink{inner, &c.unreadBytes}, offers, requests)
 	}
 	return err
 }
