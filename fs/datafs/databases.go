@@ -250,10 +250,35 @@ func (h *handle) leaveDatabase(ctx context.Context, l file.Lock) (err error) {
 	}
 	if had := m.stop(); f.member(n.ino) == m {
 		err = m.publish(ctx, h, had) // the kernel has written the pages back for the close
+		if had && h.task != nil && m.dropsCommits(ctx, h.task.id()) {
+			h.task.end(lostCommits)
+		}
 	}
 	f.members.Delete(n.ino)
 	_ = f.cfg.Service.Unlock(ctx, m.lock(turnByte, lastMemberByte)) // it fails only for a part of a range
 	return err
+}
+
+// dropsCommits tells whether a member that leaves in its turn has commits that the next user will miss. Both engines
+// ignore the errors of close, and LMDB closes its data file first.
+func (m *member) dropsCommits(ctx context.Context, by attemptID) bool {
+	f := m.view
+	if m.onlyReads.Load() || f.dirtyBytes.Load() == 0 && f.losses.added.Load() == m.losses {
+		return false
+	}
+	untold := func(l *fileLoss) bool { return l.by == by && l.number > m.losses && !l.warned }
+	return slices.ContainsFunc(m.dataNames(), func(name string) bool {
+		a, err := f.cfg.Service.Lookup(ctx, m.index.attr().Parent, name)
+		if err != nil {
+			return errors.Is(err, dc.Unavailable)
+		}
+		if n := f.open(a.Ino); n != nil && n.dirtySince(0) {
+			if err := n.handOver(ctx); err != nil && !(errors.Is(err, dc.NoSpace) && n.dropRefused(ctx, err)) {
+				return true
+			}
+		}
+		return f.losses.has(a.Ino, untold)
+	})
 }
 
 // databaseName tells whether l is a presence lock, by the name under which a thread has the file open. If the thread

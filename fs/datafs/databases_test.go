@@ -164,3 +164,21 @@ func TestALockOnTheWholeIndexKeepsNoReaderWaiting(t *testing.T) {
 	here("count()", 1)
 	there("count()", 1)
 }
+
+func TestATaskFailsIfItClosesADatabaseWhoseCommitsCannotBeStored(t *testing.T) {
+	eachEngine(t, func(t *testing.T, engine string) {
+		for _, full := range []bool{false, true} {
+			n := newRestartingNode(t)
+			task := n.runTask(t)
+			writer := useDatabase(t, engine, task.data+"/db", "off")
+			writer("add()", 1)
+			useDatabase(t, engine, n.other+"/db", "off")("count()", 1)
+			writer("add()", 2)
+			n.full.Store(full)
+			writer("add()", 3)
+			writer("db.close()", "None")
+			n.full.Store(false)
+			n.wantLost(t, task.guest.Attempt, full)
+		}
+	})
+}

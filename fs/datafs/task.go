@@ -23,13 +23,15 @@ const (
 	lostLocks       = "a file that it had open in /dc/data was lost with its node's locks or delegation"
 	lostLease       = "its node's lease ended"
 
-	// The prefix makes the task fail, and not run again; see driver.Config.Lost.
-	lostStores = "SIGBUS: another task or the host stored to the same bytes of a mapped file"
+	// Their prefixes make the task fail, and not run again; see driver.Config.Lost.
+	lostStores  = "SIGBUS: another task or the host stored to the same bytes of a mapped file"
+	lostCommits = "SIGKILL: it has closed a database whose last commits could not be stored in /dc/data"
 )
 
 // reasons numbers them for markEnded. Add new ones at the end.
 var reasons = []string{
 	lostByCrash, lostUnknown, lostByWriteback, lostAndRead, lostDescriptor, lostLocks, lostLease, lostStores,
+	lostCommits,
 }
 
 var errTaskOver = dc.Errorf(dc.Stale, "", "", "the task that made the change has ended, and may run elsewhere")

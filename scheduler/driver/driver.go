@@ -42,7 +42,7 @@ type Config struct {
 	// begins and ceases to hold locks. Without Tree, sandboxes have no /dc.
 	Tree func(t *Task, device int, left []byte, tie func(bool) error) (Tree, error)
 	// Lost says why an attempt must count as lost however it has exited, or "". Such a task is killed. Optional.
-	// A reason that begins with "SIGBUS: " is the task's own fault, so it fails as if of that signal instead.
+	// A reason that begins with a signal, as in "SIGBUS: ", would recur, so the task fails as if of that instead.
 	Lost func(*work.Attempt) string
 	// Host gives the tracker of a task without a sandbox. A Tree may be one itself. Optional.
 	Host func(*Task) Tracker

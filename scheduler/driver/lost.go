@@ -67,8 +67,8 @@ func (p *Process) withLoss(exit shim.Exit) shim.Exit {
 	explained := exit.Cause == shim.Ordered || exit.Cause == shim.Lost && exit.Reason != shimKilled && exit.Reason != ""
 	if reason := p.lost(); reason != "" && !explained {
 		exit.Cause, exit.Reason = shim.Lost, reason
-		if strings.HasPrefix(reason, "SIGBUS: ") {
-			exit.Cause, exit.Code = shim.Failed, 128+int(unix.SIGBUS)
+		if name, _, _ := strings.Cut(reason, ": "); unix.SignalNum(name) != 0 {
+			exit.Cause, exit.Code = shim.Failed, 128+int(unix.SignalNum(name))
 		}
 	}
 	return exit
