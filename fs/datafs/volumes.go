@@ -204,6 +204,23 @@ func ignoreExists(err error) error {
 	return err
 }
 
+// FirstBelow returns the first of some volumes that lies in the directory of top, or nil. It looks as the daemon.
+func (f Files) FirstBelow(ctx context.Context, top *work.Volume, volumes []*work.Volume) (*work.Volume, error) {
+	ctx, dir := f.fs.asNode(ctx), file.Ino(top.Ino)
+	if first, err := f.fs.cfg.Service.List(ctx, dir, "", 1); err != nil || len(first) == 0 {
+		return nil, err
+	}
+	parents := f.fs.newAncestry()
+	for _, v := range volumes {
+		if above, err := parents.path(ctx, file.Ino(v.Ino)); err != nil {
+			return nil, err
+		} else if slices.Contains(above, dir) {
+			return v, nil
+		}
+	}
+	return nil, nil
+}
+
 // BeginTask names the first attempt of a task's connection. handedOver says that the daemon which has served it before
 // has stopped cleanly. A volume that is a file counts as open from now on, so that it outlives its name.
 func (f *FS) BeginTask(g *synth.Guest, handedOver bool) {

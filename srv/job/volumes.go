@@ -29,6 +29,8 @@ type Files struct {
 	Resolve func(context.Context, work.Source) (*work.Volume, error)
 	// Find, if set, looks at a source as this node's daemon, and creates nothing.
 	Find func(ctx context.Context, path string) (FoundSource, error)
+	// FirstBelow, if set, returns the first of some volumes that lies below top, or nil.
+	FirstBelow func(ctx context.Context, top *work.Volume, volumes []*work.Volume) (*work.Volume, error)
 	// RaiseFences returns when every data group refuses the tokens below these.
 	RaiseFences func(context.Context, []dc.Fence) error
 	// RollingBack, if set, tells whether a rollback is changing a volume.
@@ -204,6 +206,9 @@ func (t *term) awaitFree(
 		}
 		return nil
 	})
+	if err == nil && holder == nil {
+		holder, err = t.movedInto(ctx, v)
+	}
 	if err != nil || holder == nil {
 		return others, err
 	}

@@ -78,6 +78,7 @@ func (b *set) volumeFiles(env *tree.Env) job.Files {
 		Find: func(ctx context.Context, path string) (job.FoundSource, error) {
 			return b.findSource(dc.WithPrincipal(ctx, dc.System(env.Node)), path)
 		},
+		FirstBelow: b.files.FirstBelow,
 		StatImage: func(ctx context.Context, image file.Ino) (file.Attr, error) {
 			// Asking for access keeps the answer from coming out of the cache.
 			return b.data.Stat(dc.WithPrincipal(ctx, dc.System(env.Node)), image, uint32(file.MayRead))
