@@ -132,22 +132,15 @@ func (d *Data) locateIn(ctx context.Context, ino file.Ino, id file.BlockID) (nod
 
 // Locate tells where blocks of whichever files are now; no nodes for one that no file references. It needs every group.
 func (d *Data) Locate(ctx context.Context, ids []file.BlockID) ([][]dc.NodeID, error) {
-	answers, err := askEveryGroup(ctx, d, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataLocateReply, error) {
-		return s.Locate(ctx, &dcpb.DataLocateRequest{Header: h, Blocks: blockBytes(ids)})
-	})
+	lists, err := d.LocateByGroup(ctx, ids)
 	if err != nil {
 		return nil, err
 	}
 	places := make([][]dc.NodeID, len(ids))
-	for _, out := range answers {
-		if len(out.Places) != len(ids) {
-			return nil, dc.Errorf(dc.Internal, "locate", "", "%d answers for %d blocks", len(out.Places), len(ids))
-		}
-		for i, p := range out.Places {
-			for _, n := range p.Nodes {
-				if !slices.Contains(places[i], dc.NodeID(n)) {
-					places[i] = append(places[i], dc.NodeID(n))
-				}
+	for i := range ids {
+		for _, n := range slices.Concat(lists[i]...) {
+			if !slices.Contains(places[i], n) {
+				places[i] = append(places[i], n)
 			}
 		}
 	}

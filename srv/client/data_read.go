@@ -100,7 +100,14 @@ func (d *Data) readWherever(ctx context.Context, ino file.Ino, id file.BlockID, 
 		switch {
 		case lerr != nil && retriable(lerr) && dc.KindOf(err) == dc.NotFound: // it may only have moved
 			return n, lerr
-		case lerr != nil || slices.Equal(now, nodes):
+		case lerr != nil:
+			return n, err
+		case slices.Equal(now, nodes):
+			for _, others := range d.otherLists(ctx, id, nodes) {
+				if n, err := d.readOneOf(ctx, ino, id, others, off, dst); err == nil {
+					return n, nil
+				}
+			}
 			return n, err
 		case len(now) == 0: // so a node that is down is not worth waiting for
 			return n, dc.Errorf(dc.NotFound, "block.read", id.String(), "no file refers to the block any more")

@@ -2,6 +2,7 @@ package data
 
 import (
 	"context"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -41,18 +42,31 @@ func (c *collector) reclaimable(ctx context.Context, stops []*dcpb.DataStop) (*d
 	out := &dcpb.DataReclaimableReply{}
 	var files []file.Ino
 	var list *command.DataSnapshotList
+	var split bool
+	var refs []data.Reference // to be counted
 	err := c.r.Local(func(rd storage.Reader) error {
 		if last := file.Ino(stops[len(stops)-1].Ino); !data.LoadShare(rd).Free(last) {
 			return data.NotFree(last)
 		}
 		t := data.Tally{File: func(in *command.DataInode) { files = append(files, file.Ino(in.Ino)) }}
 		out.Rest, list = stopMessages(t.Walk(rd, stopsOf(stops), file.TallyPage)), data.SnapshotList(rd)
+		split = len(data.LoadShare(rd).GetSplits()) > 0
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
 	shared := map[string]*dcpb.DataSharedSpace{}
+	count := func() (err error) {
+		if split {
+			err = c.divideAmongGroups(ctx, refs)
+		}
+		for _, ref := range refs {
+			out.Bytes += addReference(shared, ref)
+		}
+		refs = refs[:0]
+		return err
+	}
 	for _, ino := range files {
 		if c.s.openFiles(c.r.Group()).isOpen(ino) {
 			key := strconv.AppendUint([]byte(openPrefix), uint64(ino), 10)
@@ -70,18 +84,55 @@ func (c *collector) reclaimable(ctx context.Context, stops []*dcpb.DataStop) (*d
 		}
 		err = c.r.Local(func(rd storage.Reader) error {
 			for ref := range data.References(rd, ino, review.Within) {
-				out.Bytes += addReference(shared, ref)
+				if refs = append(refs, ref); !split {
+					_ = count() // it asks nobody
+				} else if len(refs) == maxSharedPage { // enough to tell whether the file frees space
+					break
+				}
 			}
 			return ctx.Err()
 		})
+		if err == nil && len(refs) >= dc.MaxScanPage {
+			err = count()
+		}
 		if err != nil {
 			return nil, err
 		}
+	}
+	if err := count(); err != nil {
+		return nil, err
 	}
 	for _, space := range shared {
 		out.Shared = append(out.Shared, space)
 	}
 	return out, nil
+}
+
+// A locator is a [Groups] that can tell which groups refer to blocks. client.Data is one.
+type locator interface {
+	LocateByGroup(ctx context.Context, ids []file.BlockID) ([][][]dc.NodeID, error)
+}
+
+// divideAmongGroups lowers the parts of references to blocks that other groups refer to as well, as after a split.
+func (c *collector) divideAmongGroups(ctx context.Context, refs []data.Reference) error {
+	groups, ok := c.s.cfg.Groups.(locator)
+	if !ok {
+		return nil
+	}
+	for some := range slices.Chunk(refs, dc.MaxScanPage) {
+		ids := make([]file.BlockID, len(some))
+		for i, ref := range some {
+			ids[i], _ = file.ParseBlockID([]byte(ref.Key)) // the key of an inode gives an id that no group knows
+		}
+		lists, err := groups.LocateByGroup(asSystem(ctx), ids)
+		if err != nil {
+			return err
+		}
+		for i := range some {
+			some[i].Part /= float64(max(len(lists[i]), 1))
+		}
+	}
+	return nil
 }
 
 // addReference notes a reference that would end, and returns the bytes that this frees.
