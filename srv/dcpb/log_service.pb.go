@@ -9,11 +9,12 @@
 package dcpb
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -75,7 +76,87 @@ func (x LogReadRequest_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LogReadRequest_What.Descriptor instead.
 func (LogReadRequest_What) EnumDescriptor() ([]byte, []int) {
-	return file_log_service_proto_rawDescGZIP(), []int{0, 0}
+	return file_log_service_proto_rawDescGZIP(), []int{2, 0}
+}
+
+type LogSealRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LogSealRequest) Reset() {
+	*x = LogSealRequest{}
+	mi := &file_log_service_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LogSealRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LogSealRequest) ProtoMessage() {}
+
+func (x *LogSealRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_log_service_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LogSealRequest.ProtoReflect.Descriptor instead.
+func (*LogSealRequest) Descriptor() ([]byte, []int) {
+	return file_log_service_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *LogSealRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+type LogSealReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LogSealReply) Reset() {
+	*x = LogSealReply{}
+	mi := &file_log_service_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LogSealReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LogSealReply) ProtoMessage() {}
+
+func (x *LogSealReply) ProtoReflect() protoreflect.Message {
+	mi := &file_log_service_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LogSealReply.ProtoReflect.Descriptor instead.
+func (*LogSealReply) Descriptor() ([]byte, []int) {
+	return file_log_service_proto_rawDescGZIP(), []int{1}
 }
 
 type LogReadRequest struct {
@@ -104,7 +185,7 @@ type LogReadRequest struct {
 
 func (x *LogReadRequest) Reset() {
 	*x = LogReadRequest{}
-	mi := &file_log_service_proto_msgTypes[0]
+	mi := &file_log_service_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -116,7 +197,7 @@ func (x *LogReadRequest) String() string {
 func (*LogReadRequest) ProtoMessage() {}
 
 func (x *LogReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_log_service_proto_msgTypes[0]
+	mi := &file_log_service_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -129,7 +210,7 @@ func (x *LogReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogReadRequest.ProtoReflect.Descriptor instead.
 func (*LogReadRequest) Descriptor() ([]byte, []int) {
-	return file_log_service_proto_rawDescGZIP(), []int{0}
+	return file_log_service_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *LogReadRequest) GetHeader() *Header {
@@ -254,7 +335,7 @@ type LogReadReply struct {
 
 func (x *LogReadReply) Reset() {
 	*x = LogReadReply{}
-	mi := &file_log_service_proto_msgTypes[1]
+	mi := &file_log_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -266,7 +347,7 @@ func (x *LogReadReply) String() string {
 func (*LogReadReply) ProtoMessage() {}
 
 func (x *LogReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_log_service_proto_msgTypes[1]
+	mi := &file_log_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -279,7 +360,7 @@ func (x *LogReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogReadReply.ProtoReflect.Descriptor instead.
 func (*LogReadReply) Descriptor() ([]byte, []int) {
-	return file_log_service_proto_rawDescGZIP(), []int{1}
+	return file_log_service_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *LogReadReply) GetAfter() int64 {
@@ -354,7 +435,7 @@ type LogStatus struct {
 
 func (x *LogStatus) Reset() {
 	*x = LogStatus{}
-	mi := &file_log_service_proto_msgTypes[2]
+	mi := &file_log_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -366,7 +447,7 @@ func (x *LogStatus) String() string {
 func (*LogStatus) ProtoMessage() {}
 
 func (x *LogStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_log_service_proto_msgTypes[2]
+	mi := &file_log_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -379,7 +460,7 @@ func (x *LogStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogStatus.ProtoReflect.Descriptor instead.
 func (*LogStatus) Descriptor() ([]byte, []int) {
-	return file_log_service_proto_rawDescGZIP(), []int{2}
+	return file_log_service_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *LogStatus) GetDiskBytes() int64 {
@@ -448,7 +529,7 @@ type LogExchangeRequest struct {
 
 func (x *LogExchangeRequest) Reset() {
 	*x = LogExchangeRequest{}
-	mi := &file_log_service_proto_msgTypes[3]
+	mi := &file_log_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -460,7 +541,7 @@ func (x *LogExchangeRequest) String() string {
 func (*LogExchangeRequest) ProtoMessage() {}
 
 func (x *LogExchangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_log_service_proto_msgTypes[3]
+	mi := &file_log_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -473,7 +554,7 @@ func (x *LogExchangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogExchangeRequest.ProtoReflect.Descriptor instead.
 func (*LogExchangeRequest) Descriptor() ([]byte, []int) {
-	return file_log_service_proto_rawDescGZIP(), []int{3}
+	return file_log_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *LogExchangeRequest) GetHeader() *Header {
@@ -500,7 +581,7 @@ type LogSettings struct {
 
 func (x *LogSettings) Reset() {
 	*x = LogSettings{}
-	mi := &file_log_service_proto_msgTypes[4]
+	mi := &file_log_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -512,7 +593,7 @@ func (x *LogSettings) String() string {
 func (*LogSettings) ProtoMessage() {}
 
 func (x *LogSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_log_service_proto_msgTypes[4]
+	mi := &file_log_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -525,7 +606,7 @@ func (x *LogSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogSettings.ProtoReflect.Descriptor instead.
 func (*LogSettings) Descriptor() ([]byte, []int) {
-	return file_log_service_proto_rawDescGZIP(), []int{4}
+	return file_log_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *LogSettings) GetValues() map[string]*LogSettings_Value {
@@ -545,7 +626,7 @@ type LogSettings_Value struct {
 
 func (x *LogSettings_Value) Reset() {
 	*x = LogSettings_Value{}
-	mi := &file_log_service_proto_msgTypes[5]
+	mi := &file_log_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -557,7 +638,7 @@ func (x *LogSettings_Value) String() string {
 func (*LogSettings_Value) ProtoMessage() {}
 
 func (x *LogSettings_Value) ProtoReflect() protoreflect.Message {
-	mi := &file_log_service_proto_msgTypes[5]
+	mi := &file_log_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -570,7 +651,7 @@ func (x *LogSettings_Value) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogSettings_Value.ProtoReflect.Descriptor instead.
 func (*LogSettings_Value) Descriptor() ([]byte, []int) {
-	return file_log_service_proto_rawDescGZIP(), []int{4, 0}
+	return file_log_service_proto_rawDescGZIP(), []int{6, 0}
 }
 
 func (x *LogSettings_Value) GetValue() int64 {
@@ -591,7 +672,10 @@ var File_log_service_proto protoreflect.FileDescriptor
 
 const file_log_service_proto_rawDesc = "" +
 	"\n" +
-	"\x11log_service.proto\x12\x05dc.v1\x1a\fheader.proto\"\xdb\x03\n" +
+	"\x11log_service.proto\x12\x05dc.v1\x1a\fheader.proto\"7\n" +
+	"\x0eLogSealRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\x0e\n" +
+	"\fLogSealReply\"\xdb\x03\n" +
 	"\x0eLogReadRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12.\n" +
 	"\x04what\x18\x02 \x01(\x0e2\x1a.dc.v1.LogReadRequest.WhatR\x04what\x12\x14\n" +
@@ -649,10 +733,11 @@ const file_log_service_proto_rawDesc = "" +
 	"changed_ns\x18\x02 \x01(\x03R\tchangedNs\x1aS\n" +
 	"\vValuesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12.\n" +
-	"\x05value\x18\x02 \x01(\v2\x18.dc.v1.LogSettings.ValueR\x05value:\x028\x012t\n" +
+	"\x05value\x18\x02 \x01(\v2\x18.dc.v1.LogSettings.ValueR\x05value:\x028\x012\xa8\x01\n" +
 	"\x03Log\x122\n" +
 	"\x04Read\x12\x15.dc.v1.LogReadRequest\x1a\x13.dc.v1.LogReadReply\x129\n" +
-	"\bExchange\x12\x19.dc.v1.LogExchangeRequest\x1a\x12.dc.v1.LogSettingsB\x14Z\x12missingos/srv/dcpbb\x06proto3"
+	"\bExchange\x12\x19.dc.v1.LogExchangeRequest\x1a\x12.dc.v1.LogSettings\x122\n" +
+	"\x04Seal\x12\x15.dc.v1.LogSealRequest\x1a\x13.dc.v1.LogSealReplyB\x14Z\x12missingos/srv/dcpbb\x06proto3"
 
 var (
 	file_log_service_proto_rawDescOnce sync.Once
@@ -666,36 +751,44 @@ func file_log_service_proto_rawDescGZIP() []byte {
 	return file_log_service_proto_rawDescData
 }
 
-var file_log_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_log_service_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
-var file_log_service_proto_goTypes = []any{
-	(LogReadRequest_What)(0),   // 0: dc.v1.LogReadRequest.What
-	(*LogReadRequest)(nil),     // 1: dc.v1.LogReadRequest
-	(*LogReadReply)(nil),       // 2: dc.v1.LogReadReply
-	(*LogStatus)(nil),          // 3: dc.v1.LogStatus
-	(*LogExchangeRequest)(nil), // 4: dc.v1.LogExchangeRequest
-	(*LogSettings)(nil),        // 5: dc.v1.LogSettings
-	(*LogSettings_Value)(nil),  // 6: dc.v1.LogSettings.Value
-	nil,                        // 7: dc.v1.LogSettings.ValuesEntry
-	(*Header)(nil),             // 8: dc.v1.Header
-}
+var (
+	file_log_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+	file_log_service_proto_msgTypes  = make([]protoimpl.MessageInfo, 9)
+	file_log_service_proto_goTypes   = []any{
+		LogReadRequest_What(0),     // 0: dc.v1.LogReadRequest.What
+		(*LogSealRequest)(nil),     // 1: dc.v1.LogSealRequest
+		(*LogSealReply)(nil),       // 2: dc.v1.LogSealReply
+		(*LogReadRequest)(nil),     // 3: dc.v1.LogReadRequest
+		(*LogReadReply)(nil),       // 4: dc.v1.LogReadReply
+		(*LogStatus)(nil),          // 5: dc.v1.LogStatus
+		(*LogExchangeRequest)(nil), // 6: dc.v1.LogExchangeRequest
+		(*LogSettings)(nil),        // 7: dc.v1.LogSettings
+		(*LogSettings_Value)(nil),  // 8: dc.v1.LogSettings.Value
+		nil,                        // 9: dc.v1.LogSettings.ValuesEntry
+		(*Header)(nil),             // 10: dc.v1.Header
+	}
+)
+
 var file_log_service_proto_depIdxs = []int32{
-	8, // 0: dc.v1.LogReadRequest.header:type_name -> dc.v1.Header
-	0, // 1: dc.v1.LogReadRequest.what:type_name -> dc.v1.LogReadRequest.What
-	3, // 2: dc.v1.LogReadReply.status:type_name -> dc.v1.LogStatus
-	8, // 3: dc.v1.LogExchangeRequest.header:type_name -> dc.v1.Header
-	5, // 4: dc.v1.LogExchangeRequest.settings:type_name -> dc.v1.LogSettings
-	7, // 5: dc.v1.LogSettings.values:type_name -> dc.v1.LogSettings.ValuesEntry
-	6, // 6: dc.v1.LogSettings.ValuesEntry.value:type_name -> dc.v1.LogSettings.Value
-	1, // 7: dc.v1.Log.Read:input_type -> dc.v1.LogReadRequest
-	4, // 8: dc.v1.Log.Exchange:input_type -> dc.v1.LogExchangeRequest
-	2, // 9: dc.v1.Log.Read:output_type -> dc.v1.LogReadReply
-	5, // 10: dc.v1.Log.Exchange:output_type -> dc.v1.LogSettings
-	9, // [9:11] is the sub-list for method output_type
-	7, // [7:9] is the sub-list for method input_type
-	7, // [7:7] is the sub-list for extension type_name
-	7, // [7:7] is the sub-list for extension extendee
-	0, // [0:7] is the sub-list for field type_name
+	10, // 0: dc.v1.LogSealRequest.header:type_name -> dc.v1.Header
+	10, // 1: dc.v1.LogReadRequest.header:type_name -> dc.v1.Header
+	0,  // 2: dc.v1.LogReadRequest.what:type_name -> dc.v1.LogReadRequest.What
+	5,  // 3: dc.v1.LogReadReply.status:type_name -> dc.v1.LogStatus
+	10, // 4: dc.v1.LogExchangeRequest.header:type_name -> dc.v1.Header
+	7,  // 5: dc.v1.LogExchangeRequest.settings:type_name -> dc.v1.LogSettings
+	9,  // 6: dc.v1.LogSettings.values:type_name -> dc.v1.LogSettings.ValuesEntry
+	8,  // 7: dc.v1.LogSettings.ValuesEntry.value:type_name -> dc.v1.LogSettings.Value
+	3,  // 8: dc.v1.Log.Read:input_type -> dc.v1.LogReadRequest
+	6,  // 9: dc.v1.Log.Exchange:input_type -> dc.v1.LogExchangeRequest
+	1,  // 10: dc.v1.Log.Seal:input_type -> dc.v1.LogSealRequest
+	4,  // 11: dc.v1.Log.Read:output_type -> dc.v1.LogReadReply
+	7,  // 12: dc.v1.Log.Exchange:output_type -> dc.v1.LogSettings
+	2,  // 13: dc.v1.Log.Seal:output_type -> dc.v1.LogSealReply
+	11, // [11:14] is the sub-list for method output_type
+	8,  // [8:11] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_log_service_proto_init() }
@@ -704,14 +797,14 @@ func file_log_service_proto_init() {
 		return
 	}
 	file_header_proto_init()
-	file_log_service_proto_msgTypes[0].OneofWrappers = []any{}
+	file_log_service_proto_msgTypes[2].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_log_service_proto_rawDesc), len(file_log_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   7,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

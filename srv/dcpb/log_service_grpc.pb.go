@@ -10,6 +10,7 @@ package dcpb
 
 import (
 	context "context"
+
 	grpc "google.golang.org/grpc"
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"
@@ -23,6 +24,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Log_Read_FullMethodName     = "/dc.v1.Log/Read"
 	Log_Exchange_FullMethodName = "/dc.v1.Log/Exchange"
+	Log_Seal_FullMethodName     = "/dc.v1.Log/Seal"
 )
 
 // LogClient is the client API for Log service.
@@ -33,6 +35,8 @@ type LogClient interface {
 	Read(ctx context.Context, in *LogReadRequest, opts ...grpc.CallOption) (*LogReadReply, error)
 	// Exchange merges the caller's settings into the node's, and returns the result. Only root may call it.
 	Exchange(ctx context.Context, in *LogExchangeRequest, opts ...grpc.CallOption) (*LogSettings, error)
+	// Seal has the node copy all its lines, and those of its audit, to /dc/data. Only root may call it. Since 0.15.
+	Seal(ctx context.Context, in *LogSealRequest, opts ...grpc.CallOption) (*LogSealReply, error)
 }
 
 type logClient struct {
@@ -63,6 +67,16 @@ func (c *logClient) Exchange(ctx context.Context, in *LogExchangeRequest, opts .
 	return out, nil
 }
 
+func (c *logClient) Seal(ctx context.Context, in *LogSealRequest, opts ...grpc.CallOption) (*LogSealReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LogSealReply)
+	err := c.cc.Invoke(ctx, Log_Seal_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // LogServer is the server API for Log service.
 // All implementations must embed UnimplementedLogServer
 // for forward compatibility.
@@ -71,6 +85,8 @@ type LogServer interface {
 	Read(context.Context, *LogReadRequest) (*LogReadReply, error)
 	// Exchange merges the caller's settings into the node's, and returns the result. Only root may call it.
 	Exchange(context.Context, *LogExchangeRequest) (*LogSettings, error)
+	// Seal has the node copy all its lines, and those of its audit, to /dc/data. Only root may call it. Since 0.15.
+	Seal(context.Context, *LogSealRequest) (*LogSealReply, error)
 	mustEmbedUnimplementedLogServer()
 }
 
@@ -84,8 +100,13 @@ type UnimplementedLogServer struct{}
 func (UnimplementedLogServer) Read(context.Context, *LogReadRequest) (*LogReadReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Read not implemented")
 }
+
 func (UnimplementedLogServer) Exchange(context.Context, *LogExchangeRequest) (*LogSettings, error) {
 	return nil, status.Error(codes.Unimplemented, "method Exchange not implemented")
+}
+
+func (UnimplementedLogServer) Seal(context.Context, *LogSealRequest) (*LogSealReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Seal not implemented")
 }
 func (UnimplementedLogServer) mustEmbedUnimplementedLogServer() {}
 func (UnimplementedLogServer) testEmbeddedByValue()             {}
@@ -144,6 +165,24 @@ func _Log_Exchange_Handler(srv interface{}, ctx context.Context, dec func(interf
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Log_Seal_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LogSealRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LogServer).Seal(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Log_Seal_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LogServer).Seal(ctx, req.(*LogSealRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Log_ServiceDesc is the grpc.ServiceDesc for Log service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -158,6 +197,10 @@ var Log_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Exchange",
 			Handler:    _Log_Exchange_Handler,
+		},
+		{
+			MethodName: "Seal",
+			Handler:    _Log_Seal_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -49,6 +49,11 @@ func (s *Service) RemoveNode(ctx context.Context, req *dcpb.MetaRemoveNodeReques
 		if err := s.prepareRemoval(ctx, t, v, n); err != nil {
 			return nil, dc.Wrap(err, op, n.name)
 		}
+		if n.up && s.cfg.BeforeRemoval != nil {
+			if err := s.cfg.BeforeRemoval(ctx, n.id, rpc.Principal(req.Header)); err != nil {
+				return nil, dc.Wrap(err, op, n.name)
+			}
+		}
 	}
 	// The next removal must see the outcome, also if this caller gives up.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), proposeTimeout)

@@ -43,6 +43,9 @@ func (n *Node) serveCall(
 	}
 	ctx, cancel := leaveTimeToAnswer(context.WithValue(ctx, socketUserKey{}, user))
 	defer cancel()
+	if info.FullMethod == dcpb.Admin_Remove_FullMethodName { // if it removes this node, the outcome is seen nowhere
+		n.auditCall(user, info.FullMethod, message, "started")
+	}
 	reply, err := next(ctx, req)
 	result := dc.AuditResult(err)
 	if made, ok := reply.(interface{ GetId() string }); ok && err == nil {

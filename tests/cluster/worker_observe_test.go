@@ -17,7 +17,7 @@ import (
 func init() {
 	rows := map[string]workerAccess{
 		dcpb.Log_Read_FullMethodName: asUser, dcpb.Log_Exchange_FullMethodName: asNode,
-		dcpb.Trace_Spans_FullMethodName: whileBusy,
+		dcpb.Trace_Spans_FullMethodName: whileBusy, dcpb.Log_Seal_FullMethodName: closed,
 	}
 	everyMethod(rows, asUser, "dc.v1.Metrics", "Current", "Select", "Alerts")
 	everyMethod(rows, asUser, "dc.v1.Proc", "List", "Status", "Read", "Signal")

@@ -39,7 +39,7 @@ var urlCredentials = regexp.MustCompile(`://[^/\s]+@`)
 
 func (s *Service) newAudit(data segment.Files) *Service {
 	a := newService(s.env, auditName, data)
-	a.events = make(chan *store.Batch, maxQueuedEvents)
+	a.events, a.flushes = make(chan *store.Batch, maxQueuedEvents), make(chan chan struct{})
 	a.open(filepath.Join(s.env.Dir, auditName))
 	a.workers.Go(a.collectEvents)
 	return a
@@ -130,14 +130,19 @@ func (s *Service) collectEvents() {
 		}
 	}
 	for last := false; !last; {
+		var stored chan struct{}
 		select {
 		case b := <-s.events:
 			write(b)
+		case stored = <-s.flushes:
 		case <-s.held.Done():
 			last = true
 		}
 		for range len(s.events) {
 			write(<-s.events)
+		}
+		if stored != nil {
+			close(stored)
 		}
 		if err := s.store.Sync(); err != nil {
 			s.noteProblem(err)

@@ -160,11 +160,15 @@ func (s *Service) ask(ctx context.Context, from source, req *dcpb.LogReadRequest
 	return answer(ctx, from.copies, req.What, scan)
 }
 
-// copiesOf returns nil if the node has no copies, or if they cannot be listed at once, as without a quorum.
-func (s *Service) copiesOf(ctx context.Context, node string) *store.Snapshot {
+func (s *Service) mayReadCopies() bool {
 	// The client's cache might still list them, and reading them would then wait.
 	stalled := func(r tree.ReplicaStatus) bool { return r.Kind == dc.KindData && !r.NoQuorumSince.IsZero() }
-	if s.env.Worker || slices.ContainsFunc(s.env.Replicas.Status(), stalled) { // a worker may read only its own
+	return !s.env.Worker && !slices.ContainsFunc(s.env.Replicas.Status(), stalled) // a worker may read only its own
+}
+
+// copiesOf returns nil if the node has no copies, or if they cannot be listed at once, as without a quorum.
+func (s *Service) copiesOf(ctx context.Context, node string) *store.Snapshot {
+	if !s.mayReadCopies() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)

@@ -53,8 +53,9 @@ type Service struct {
 
 	taskLine func(who dc.Principal, line []byte) // may be nil
 
-	audit  *Service          // nil in the audit itself
-	events chan *store.Batch // of the audit, on their way to its store
+	audit   *Service           // nil in the audit itself
+	events  chan *store.Batch  // of the audit, on their way to its store
+	flushes chan chan struct{} // each is closed when the events before it are stored
 
 	settings settings
 	limiter  limiter
@@ -72,6 +73,7 @@ type Service struct {
 	readers    map[uint32]int // by uid
 	oldest     int64          // the first key that is not sealed
 	oldestSeen time.Time      // when that was first seen, by the monotonic clock
+	sealing    *sealing       // or nil
 }
 
 var _ logs.Searcher = (*Service)(nil)

@@ -26,6 +26,12 @@ func (b *set) nodesTree() tree.Tree {
 			LastCopies: func(ctx context.Context, r meta.Removal) error { // of all users, whoever asks
 				return b.lastCopies(dc.WithPrincipal(ctx, dc.System(env.Node)), env.Meta, r)
 			},
+			BeforeRemoval: func(ctx context.Context, n dc.NodeID, by dc.Principal) error {
+				if by.Node == n && !by.Daemon() { // that node would audit the outcome too late
+					env.Audit(dc.AuditEvent{Who: by, Act: "remove the caller's node", Result: "started"})
+				}
+				return b.logService.BeforeRemoval(dc.WithPrincipal(ctx, dc.System(env.Node)), n)
+			},
 			MayDecommission: func(ctx context.Context, n dc.NodeID) error {
 				return b.mayDecommission(dc.WithPrincipal(ctx, dc.System(env.Node)), env.Meta, n)
 			},
