@@ -46,7 +46,7 @@ type View struct {
 	copies  map[string]*store.Snapshot // see survey
 	missing map[string]bool            // the nodes whose absence is noted in the file
 
-	listedWith int // see formerSpans
+	listedWith membership // see formerSpans
 }
 
 // An extent is what one measurement has added to a view. It does not change.
@@ -113,15 +113,15 @@ func (v *View) Grow(ctx context.Context) (size int64, modified time.Time, err er
 		nodes[i].Down = m.Down || v.missing[m.Name] // tail asks for the size several times before it prints
 	}
 	spans, notes := v.s.survey(ctx, nodes, v.copies)
-	former, unlisted := v.formerSpans(ctx, nodes)
-	spans, notes = append(spans, former...), append(notes, unlisted...)
+	former, unlisted := v.formerSpans(ctx, nodes, spans)
+	spans, notes = append(former, spans...), append(notes, unlisted...)
 	for i := range spans {
 		spans[i].after = max(spans[i].after, v.ends[spans[i].Name])
 	}
 	spans = slices.DeleteFunc(spans, func(sp span) bool { return sp.after >= sp.upTo })
 	sizes, failures := v.measure(ctx, spans)
 	if err := ctx.Err(); err != nil {
-		v.listedWith = 0
+		v.listedWith = membership{}
 		return 0, modified, err
 	}
 	e := &extent{off: v.size}
