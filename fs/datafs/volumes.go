@@ -60,7 +60,7 @@ func (f Files) volume(ctx context.Context, s work.Source) (*work.Volume, error) 
 		return nil, err
 	}
 	found, err := f.resolve(ctx, s.Path, true)
-	if errors.Is(err, dc.NotFound) {
+	if errors.Is(err, dc.NotFound) && s.Ino == 0 {
 		if err = f.makeSource(ctx, s); err == nil {
 			found, err = f.resolve(ctx, s.Path, true)
 		}
@@ -72,6 +72,9 @@ func (f Files) volume(ctx context.Context, s work.Source) (*work.Volume, error) 
 		return nil, dc.Errorf(dc.Invalid, "", "", "it leads to %s itself", usualPath)
 	}
 	a := found.attrs[len(found.attrs)-1]
+	if s.Ino != 0 && s.Ino != uint64(a.Ino) {
+		return nil, dc.Errorf(dc.Invalid, "", "", "it has been replaced, and no longer leads to inode %d", s.Ino)
+	}
 	if !a.IsDir() && a.Mode&file.TypeMask != file.Regular {
 		return nil, dc.Errorf(dc.Invalid, "", "", "it is neither a directory nor a regular file")
 	}

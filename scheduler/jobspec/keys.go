@@ -81,6 +81,7 @@ func (s *Spec) keys() []key {
 		{"stop-signal", signal(&s.StopSignal), "sent in place of SIGTERM, or of the StopSignal of the image: INT, 2"},
 		{"disconnected", s.disconnected(), "when its node's lease ends: kill a service's task, or keep it running"},
 		{"retries", number(&s.Retries, 0, MaxRetries), "further attempts for a batch task that fails"},
+		{"requeue", negated(&s.NoRequeue), "a batch task that is lost or evicted runs again"},
 		{"max-failures", number(&s.MaxFailures, 0, dc.MaxJobTasks), "the failed tasks after which no more start"},
 		{"constraints", constraints(&s.Constraints), "what a node's labels must satisfy: rack != r1, zone == a|b, cores >= 8"},
 		{"prefer", constraints(&s.Prefer), "what a node's labels should satisfy if possible"},

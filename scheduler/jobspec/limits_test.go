@@ -39,3 +39,25 @@ func TestKeysForContainers(t *testing.T) {
 		}
 	}
 }
+
+func TestTheKeysOfRelease015WaitForItsGate(t *testing.T) {
+	for text, refused := range map[string]bool{
+		"{command: a, requeue: true}":  false,
+		"{command: a, requeue: false}": true,
+		"{command: a, volumes: {/v: {source: /dc/data/v, inode: 18446744073709551615}}}":      true,
+		"{type: mapreduce, map: a, input: /dc/data/i, output: /dc/data/o, keep-packed: true}": true,
+	} {
+		if err := read(t, text).CheckFormat015(func() error { return dc.Unsupported }); (err != nil) != refused {
+			t.Errorf("%s during an upgrade: %v", text, err)
+		}
+	}
+	for text, says := range map[string]string{
+		"{command: a, type: service, requeue: false}":                 "only for the types batch",
+		"{command: a, volumes: {/v: {local: v, inode: 5}}}":           "inode is for a source",
+		"{command: a, volumes: {/v: {source: /dc/data/v, inode: 0}}}": "not a number",
+	} {
+		if _, err := Parse([]byte(text)); err == nil || !strings.Contains(err.Error(), says) {
+			t.Errorf("%s: got %v, want %q", text, err, says)
+		}
+	}
+}

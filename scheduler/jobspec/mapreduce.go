@@ -37,6 +37,7 @@ type MapReduce struct {
 	InputList            string
 	Output               string
 	EndLines             bool
+	KeepPacked           bool
 }
 
 // Scratch is the directory for the intermediate files of a job. It lies beside the output, where the owner may write.
@@ -52,6 +53,7 @@ func (m *MapReduce) keys() []key {
 			"mapreduce: the input of one mapper",
 		},
 		{"end-lines", boolean(&m.EndLines), "mapreduce: add a newline to each input file that does not end with one"},
+		{"keep-packed", boolean(&m.KeepPacked), "mapreduce: leave it to the mapper to unpack bzip2 and xz"},
 		{"map", command(&m.Map), "mapreduce: the command that reads a split"},
 		{"combine", command(&m.Combine), "mapreduce: a command that reads the sorted output of each mapper"},
 		{"reduce", command(&m.Reduce), "mapreduce: the command that reads a range of the sorted lines"},

@@ -19,6 +19,8 @@ func (s *Spec) restartOn() value {
 
 func (p *parser) checkRestart() error {
 	switch s := p.spec; {
+	case s.NoRequeue && (s.Kind != work.Job_BATCH || s.MapReduce.Enabled):
+		return refuse(p.seen["requeue"], "requeue is only for the types batch and array")
 	case s.Restart.On == work.Shape_EXIT:
 	case s.Kind != work.Job_SERVICE:
 		return refuse(p.seen["restart.on"], "restart.on is only for the type service; a batch job has retries")

@@ -56,7 +56,7 @@ func (k *key) schema() object {
 		o["enum"], o["default"] = []string{"ports", "all"}, items[0]
 	case k.name == "time" || k.name == "array" || k.name == "user" || k.name == "stop-signal":
 		o["type"] = []string{"string", "integer"}
-	case k.form == numberForm || k.form == flagForm:
+	case k.form == numberForm && items[0] != "" || k.form == flagForm:
 		o["default"] = json.RawMessage(items[0])
 	case len(items) == 1 && items[0] != "" && items[0] != "0s":
 		o["default"] = items[0]

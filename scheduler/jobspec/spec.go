@@ -85,6 +85,7 @@ type Spec struct {
 	Pids        int
 	Time, Grace time.Duration
 	Retries     int
+	NoRequeue   bool
 	MaxFailures int
 
 	StopSignal       int  // 0: the image's, or TERM
@@ -211,7 +212,7 @@ func (s *Spec) Shape() *work.Shape {
 	shape := &work.Shape{
 		Kind: s.Kind, Count: uint32(s.Count), Need: s.Need.Slice(), Ports: s.StaticPorts(), Preemptible: s.Preemptible, Retries: uint32(s.Retries),
 		WithinMs: s.Restart.Within.Milliseconds(), DelayMs: s.Restart.Delay.Milliseconds(), Canary: s.Update.Canary > 0, Together: s.Together, Digest: digest[:16],
-		HealthyMs: s.Update.Healthy.Milliseconds(), Restart: s.Restart.On,
+		HealthyMs: s.Update.Healthy.Milliseconds(), Restart: s.Restart.On, NoRequeue: s.NoRequeue,
 	}
 	shape.Surge, shape.ForwardOnly = uint32(s.Update.Surge), s.ForwardOnly()
 	if s.FromSbatch() {

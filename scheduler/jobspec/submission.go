@@ -36,6 +36,7 @@ type Submission struct {
 	UnitBLine int
 
 	Key014 string // a key in Text that release 0.13 does not know
+	Key015 string // likewise for release 0.14
 }
 
 // keys013 are the keys that release 0.12 cannot read.
@@ -99,6 +100,16 @@ func ReadWithTrees(text []byte, format012 dc.Gate, trees []string) (*Submission,
 	if kept.spec.HasDisk() {
 		sub.Key014 = "volumes: disk"
 	}
+	for _, name := range []string{"requeue", "keep-packed"} {
+		if _, said := kept.seen[name]; said {
+			sub.Key015 = name
+		}
+	}
+	for _, v := range kept.spec.Volumes {
+		if v.Ino != 0 {
+			sub.Key015 = "volumes: inode"
+		}
+	}
 	_, named := p.options["job-name"]
 	sub.Spec, sub.Sbatch = kept.spec, p.obeyed
 	sub.SharedName = (named || p.spec.FromSbatch()) && p.spec.Name != "" && p.spec.Kind == work.Job_BATCH
@@ -147,6 +158,14 @@ func (s *Submission) CheckFormat014(format014 dc.Gate) error {
 		if shut != nil && r.Timeout != 0 {
 			return dc.Errorf(dc.Unsupported, "job.parse", "", "ingress: timeout: %w", shut)
 		}
+	}
+	return nil
+}
+
+// CheckFormat015 refuses a spec that release 0.14 cannot read while the gate of 0.15 is shut.
+func (s *Submission) CheckFormat015(format015 dc.Gate) error {
+	if shut := format015.Check(); shut != nil && s.Key015 != "" {
+		return dc.Errorf(dc.Unsupported, "job.parse", "", "%s: %w", s.Key015, shut)
 	}
 	return nil
 }

@@ -30,6 +30,8 @@ type Volume struct {
 	Exclusive bool  // one task at a time in the whole cluster has Source
 	DiskMiB   int64 // if not 0, Source holds the image of a filesystem of this size, which is the volume
 	NoCopy    bool  // an empty one does not get the files of the image
+
+	Ino uint64 // if not 0, the inode number to which Source must lead
 }
 
 // sourceVariables are those of a task's environment that a source may contain.
@@ -110,7 +112,23 @@ func (v *Volume) fields() []key {
 		{"exclusive", boolean(&v.Exclusive), "one task at a time has the source, and earlier ones are fenced"},
 		{"disk", v.disk(), "the size of a filesystem that is kept in the source; its tasks run on one node"},
 		{"no-copy", boolean(&v.NoCopy), "with docker: an empty volume does not get the files of the image"},
+		{"inode", v.inode(), "the inode number that the source must have; it is then never created"},
 	}
+}
+
+func (v *Volume) inode() value {
+	return scalar(numberForm, &v.Ino, func(text string) (uint64, error) {
+		ino, err := strconv.ParseUint(text, 10, 64)
+		if err != nil || ino == 0 {
+			return 0, fmt.Errorf("%.40q is not a number that stat -c %%i prints", text)
+		}
+		return ino, nil
+	}, func(ino uint64) string {
+		if ino == 0 {
+			return ""
+		}
+		return strconv.FormatUint(ino, 10)
+	})
 }
 
 func (v Volume) yaml() string { return quote(v.Target) + ": " + flowFields(v.fields()) }
@@ -204,6 +222,8 @@ func (v Volume) checkSource() error {
 		return errors.New("a volume has source or local, not both")
 	case v.Source == "" && v.Local == "":
 		return errors.New("a volume needs source or local")
+	case v.Local != "" && v.Ino != 0:
+		return errors.New("inode is for a source")
 	case v.Local != "" && v.Exclusive:
 		return errors.New("exclusive is for a source; a local volume belongs to one task anyway")
 	case v.Local != "" && (len(v.Local) > MaxNameLength || !nameForm.MatchString(v.Local)):

@@ -44,6 +44,9 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 	if err == nil {
 		err = accepted.CheckFormat014(s.cfg.Formats.Gate(dc.Format014))
 	}
+	if err == nil {
+		err = accepted.CheckFormat015(s.cfg.Formats.Gate(dc.Format015))
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -124,7 +124,7 @@ func (t *term) volumeRequestLocked(node uint64, r *dcpb.JobsOpenVolumesRequest) 
 			q.sources = append(q.sources, work.Source{
 				Path: strings.TrimPrefix(v.SourceFor(env), jobspec.DataPath), ReadOnly: v.ReadOnly,
 				Exclusive: v.Exclusive, UID: uid, GID: r.User.GetGid(), Groups: r.User.GetGroups(),
-				Disk: v.DiskMiB > 0,
+				Disk: v.DiskMiB > 0, Ino: v.Ino,
 			})
 			q.positions = append(q.positions, uint32(i))
 		}

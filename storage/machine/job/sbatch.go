@@ -95,10 +95,11 @@ func (j *openJob) cancelPending(index uint32) bool {
 	return true
 }
 
-// endsInsteadOfRequeue tells whether sbatch --no-requeue keeps a task from running again after its node was lost or
-// drained, or after a preemption.
+// endsInsteadOfRequeue tells whether `requeue: false` or sbatch --no-requeue keeps a task from running again after its
+// node was lost or drained, or after a preemption.
 func (j *openJob) endsInsteadOfRequeue(t *work.Task, shape *work.Shape, what work.Outcome_What) bool {
-	if !shape.Sbatch.GetNoRequeue() || j.Phase == work.Job_STOPPING || t.Cause == work.Task_RESTARTED {
+	requeues := !shape.NoRequeue && !shape.Sbatch.GetNoRequeue()
+	if requeues || j.Phase == work.Job_STOPPING || t.Cause == work.Task_RESTARTED {
 		return false
 	}
 	return what != work.Outcome_FAILED || t.Cause != work.Task_NONE || shape.Together
