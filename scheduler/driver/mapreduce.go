@@ -24,7 +24,7 @@ func (p *Process) describeMapReduce(dir, root string) {
 		Output: pathname.Clean(m.Output), Scratch: m.Scratch(p.Task().Attempt.Job),
 		Map: m.Map, Combine: m.Combine, Reduce: m.Reduce, Reducers: m.Reducers,
 		SplitBytes: m.SplitBytes, MemoryBytes: s.Need[work.Memory] * dc.MiB, OOMFile: oomFile,
-		EndLines: m.EndLines, Format013: p.Task().Format013,
+		EndLines: m.EndLines, KeepPacked: m.KeepPacked, Format013: p.Task().Format013,
 	})
 	program := "/proc/self/exe"
 	if p.OwnProgram = p.Sandbox; p.OwnProgram {

@@ -139,6 +139,14 @@ func TestAMapperThatUnpacksGetsThePackedFile(t *testing.T) {
 	}
 }
 
+func TestKeepPackedLeavesBzip2ToTheMapper(t *testing.T) {
+	r := newRig(t)
+	r.write("in/a", bzipped)
+	if r.KeepPacked = true; r.inputs()[0] != bzipped {
+		t.Errorf("got %q", r.inputs())
+	}
+}
+
 func TestThePlanDecidesWhetherBzip2IsUnpacked(t *testing.T) {
 	for finalized, want := range map[bool]string{false: bzipped, true: "a\nb\n"} {
 		r := newRig(t)

@@ -9,10 +9,7 @@ import (
 	"os"
 	"runtime/debug"
 	"strconv"
-	"strings"
 	"syscall"
-
-	"missingos/srv/dc/pathname"
 )
 
 // Argument, after the name of a file with a [Job] as JSON, makes the shim's program run [Main].
@@ -37,8 +34,10 @@ type Job struct {
 	OOMFile                             string // the file of the task's cgroup that counts OOM kills, if it has one
 	EndLines                            bool   // the end of a file ends its last line
 	Format013                           bool   // no node runs release 0.12 any more
+	KeepPacked                          bool   // bzip2 and xz are left to the mapper
 
 	unpackAll bool // bzip2 and xz are unpacked too, as the plan says
+	held      []heldDir
 }
 
 // A task is one attempt.
@@ -81,10 +80,11 @@ func Main() int {
 }
 
 func (t *task) exit(err error) int {
+	defer t.release()
 	if err == nil {
 		return 0
 	}
-	fmt.Fprintln(t.stderr, err)
+	fmt.Fprintln(t.stderr, t.withNames(err.Error()))
 	if e, ok := errors.AsType[exitError](err); ok {
 		return e.status
 	}
@@ -99,8 +99,14 @@ func (t *task) exit(err error) int {
 
 // run follows the numbering of work.Stages.
 func (t *task) run() error {
+	if err := t.holdStateDir(); err != nil {
+		return err
+	}
 	if t.index == 0 {
 		return t.plan()
+	}
+	if err := t.holdScratch(); err != nil {
+		return err
 	}
 	info, err := os.Stat(t.scratch(cutsFile))
 	if err != nil {
@@ -115,9 +121,6 @@ func (t *task) run() error {
 	return t.publish()
 }
 
-// local converts a path that begins with /dc.
-func (j *Job) local(name string) string { return j.Root + strings.TrimPrefix(name, "/dc") }
-
 // Names in the scratch directory.
 const (
 	inputsFile = "inputs"
@@ -125,6 +128,6 @@ const (
 	outputDir  = "output"
 )
 
-func (j *Job) scratch(name string) string { return pathname.Join(j.local(j.Scratch), name) }
+func (j *Job) scratch(name string) string { return j.local(j.Scratch + "/" + name) }
 func (j *Job) shuffleFile(n int) string   { return j.scratch(fmt.Sprintf("shuffle-%05d", n)) }
 func (j *Job) partFile(n int) string      { return j.scratch(fmt.Sprintf("%s/part-%05d", outputDir, n)) }

@@ -54,16 +54,19 @@ func (t *task) plan() error {
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if err := os.RemoveAll(t.scratch("")); err != nil {
+	if err := os.RemoveAll(t.local(t.Scratch)); err != nil {
 		return err
 	}
-	if err := os.Mkdir(t.scratch(""), 0o700); err != nil {
+	if err := os.Mkdir(t.local(t.Scratch), 0o700); err != nil {
 		return fmt.Errorf("output %s: cannot write to %s: %w", t.Output, pathname.Dir(t.Output), errors.Unwrap(err))
+	}
+	if err := t.holdScratch(); err != nil {
+		return err
 	}
 	if err := os.Mkdir(t.scratch(outputDir), 0o777); err != nil {
 		return err
 	}
-	if t.unpackAll = t.Format013 && !t.mapperUnpacks(); t.unpackAll {
+	if t.unpackAll = t.Format013 && !t.KeepPacked && !t.mapperUnpacks(); t.unpackAll {
 		if err := writeSynced(t.scratch(unpackFile), func(io.Writer) error { return nil }); err != nil {
 			return err
 		}

@@ -84,13 +84,8 @@ func copyTo(w io.Writer) func(io.Reader) error {
 // publish renames the complete output to its place. If it is gone from the scratch directory, an earlier attempt has
 // done that.
 func (t *task) publish() error {
-	scratch, err := os.OpenRoot(t.scratch("")) // by its path, the output would also be gone if the mount is
-	if err != nil {
-		return err
-	}
-	defer scratch.Close()
-	err = renameNew(t.scratch(outputDir), t.local(t.Output))
-	switch _, left := scratch.Lstat(outputDir); {
+	err := renameNew(t.scratch(outputDir), t.local(t.Output))
+	switch _, left := os.Lstat(t.scratch(outputDir)); {
 	case err == nil || errors.Is(left, fs.ErrNotExist):
 		fmt.Fprintln(t.stdout, "published", t.Output)
 		return nil
