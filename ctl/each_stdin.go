@@ -31,9 +31,15 @@ var errStoreInput = errors.New("cannot store standard input")
 //
 // The command replaces the shell, so that the task ends when and how the command does. It therefore takes the pipe over
 // from a process that only holds it. With a named pipe, opening /dev/stdin would block after the end of the input.
-// If a file cannot be read, the command is killed before it can take that for the end.
-const feedScript = `d=${DC_ROOT-}/${DC_STDIN-}; unset DC_STDIN
+// If a file cannot be read, the command is killed before it can take that for the end. So it is if DC_STDIN_INODE is
+// set, and is not the directory's inode number.
+const feedScript = `d=${DC_ROOT-}/${DC_STDIN-} inode=${DC_STDIN_INODE-}; unset DC_STDIN DC_STDIN_INODE
 feed() {
+	if [ "$inode" ]; then
+		until cd "$d" 2>/dev/null; do sleep 0.2; done
+		d=.; set -- $(ls -di .)
+		[ "$1" = "$inode" ] || { echo "` + scratchReplaced + `" >&2; kill -9 $$; sleep 60; return; }
+	fi
 	i=0
 	while :; do
 		pause=0.02
@@ -65,6 +71,11 @@ func withStdin(
 	}
 	spec.Command = slices.Concat(shell, []string{feedScript, "each"}, spec.Command)
 	spec.Env = map[string]string{"DC_STDIN": s.name}
+	if area.mayBeReplaced() {
+		if spec.Env["DC_STDIN_INODE"] = "none"; s.makeDir() == nil { // otherwise send reports the error
+			spec.Env["DC_STDIN_INODE"] = fmt.Sprint(s.dir.ino)
+		}
+	}
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	sent := make(chan struct{})
@@ -91,7 +102,8 @@ func withStdin(
 type inputSender struct {
 	area scratchArea
 	name string
-	dir  *scratch // made for the first file, so that an idle pipe needs nothing of /dc/data
+	dir  *scratch // made as late as possible, so that an idle pipe needs nothing of /dc/data
+	err  error    // why it could not be made
 }
 
 func (s *inputSender) send(ctx context.Context, source inputSource) error {
@@ -125,11 +137,16 @@ func (s *inputSender) awaitRequest(ctx context.Context, chunk int) {
 	}
 }
 
-func (s *inputSender) publish(name string, data []byte) (err error) {
-	if s.dir == nil {
+func (s *inputSender) makeDir() error {
+	if s.dir == nil && s.err == nil {
 		_, _ = s.area.sweep("each") // this run does not depend on it
-		s.dir, err = s.area.create(s.name)
+		s.dir, s.err = s.area.create(s.name)
 	}
+	return s.err
+}
+
+func (s *inputSender) publish(name string, data []byte) error {
+	err := s.makeDir()
 	if err == nil {
 		err = s.dir.publish(name, data)
 	}

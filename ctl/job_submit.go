@@ -88,9 +88,14 @@ func (e Env) plan(ctx context.Context, spec []byte) error {
 
 // isBefore014 tells whether the cluster refuses the keys of release 0.14. Unlike the status of the upgrade, this needs
 // only the mount. The leader looks at the keys before it looks at the caller's rights.
-func (e Env) isBefore014(ctx context.Context) bool {
-	err := e.plan(ctx, []byte("command: [none]\nulimits: {core: 0}\n"))
-	return errors.Is(err, errors.ErrUnsupported) || errors.Is(err, syscall.EINVAL) // the latter from a leader of 0.13
+func (e Env) isBefore014(ctx context.Context) bool { return e.lacksKey(ctx, "ulimits: {core: 0}") }
+
+// isBefore015 is the same for the keys of release 0.15.
+func (e Env) isBefore015(ctx context.Context) bool { return e.lacksKey(ctx, "requeue: false") }
+
+func (e Env) lacksKey(ctx context.Context, line string) bool {
+	err := e.plan(ctx, []byte("command: [none]\n"+line+"\n"))
+	return errors.Is(err, errors.ErrUnsupported) || errors.Is(err, syscall.EINVAL) // the latter from an older leader
 }
 
 func needsFormat014(what string) error {

@@ -83,7 +83,8 @@ func runKVDump(env *Env, table, file string) error {
 	if err = cmp.Or(err, readStatus(stat, &now)); err != nil {
 		return err
 	}
-	part, err := os.OpenFile(file+".part", os.O_RDWR|os.O_CREATE|os.O_APPEND, 0o666)
+	// The directory may be another user's, who could put links at these two names.
+	part, err := os.OpenFile(file+".part", os.O_RDWR|os.O_CREATE|os.O_APPEND|unix.O_NOFOLLOW, 0o666)
 	if err != nil {
 		return err
 	}
@@ -106,6 +107,15 @@ func runKVDump(env *Env, table, file string) error {
 	return cmp.Or(os.Remove(file+".at"), os.Rename(part.Name(), file))
 }
 
+func writeDumpMark(name string, text []byte) error {
+	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_TRUNC|unix.O_NOFOLLOW, 0o666)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(text)
+	return cmp.Or(err, f.Close())
+}
+
 // resumeDump cuts part back to what can be kept, and gives the request for the rest.
 func resumeDump(env *Env, table string, part *os.File, markFile string, now dumpMark) (request string, err error) {
 	var was dumpMark
@@ -117,7 +127,7 @@ func resumeDump(env *Env, table string, part *os.File, markFile string, now dump
 			return "", err
 		}
 		text, _ = json.Marshal(now)
-		if was, err = now, os.WriteFile(markFile, text, 0o666); err != nil || now.History == "none" {
+		if was, err = now, writeDumpMark(markFile, text); err != nil || now.History == "none" {
 			return "format=json", err
 		}
 	} else {

@@ -5,7 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"flag"
-	"os"
+	"fmt"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -42,6 +42,9 @@ type mapSpec struct {
 	Parallel    string   `json:"parallel,omitempty"`
 	Constraints string   `json:"constraints,omitempty"`
 	Preemptible bool     `json:"preemptible,omitempty"`
+	KeepPacked  bool     `json:"keep-packed,omitempty"`
+
+	Env map[string]string `json:"env,omitempty"`
 }
 
 // A mapRun is one `dcctl map`.
@@ -91,6 +94,7 @@ func newMapRun(fs *flag.FlagSet) *mapRun {
 	fs.StringVar(&s.Output, "output", "", "create this `directory` with the outputs, instead of printing them")
 	fs.StringVar(&s.Split, "split", "", "the input of one mapper, a `size` (default 64M)")
 	fs.BoolVar(&s.EndLines, "end-lines", false, "add a newline to each input file that does not end with one")
+	fs.BoolVar(&s.KeepPacked, "keep-packed", false, "do not unpack bzip2 and xz, for a script that does it")
 	fs.StringVar(&s.Memory, "memory", "", "memory limit of a task, a `size` (default 256M)")
 	fs.StringVar(&s.CPU, "cpu", "", "`cores` to reserve for a task (default 0.5)")
 	fs.StringVar(&s.Time, "timeout", "", "`time` limit of a task")
@@ -185,7 +189,7 @@ func (r *mapRun) setPaths(inputs []string) (err error) {
 	if s.InputList, err = r.temporaryPath("inputs"); err != nil {
 		return err
 	}
-	return os.WriteFile(r.local(s.InputList), []byte(strings.Join(inputs, "\x00")+"\x00"), 0o600)
+	return r.scratch.publish("inputs", []byte(strings.Join(inputs, "\x00")+"\x00"))
 }
 
 // dataPath converts a path in the caller's mount to one that begins with /dc/data. It keeps one that already does.
@@ -218,5 +222,7 @@ func (r *mapRun) temporaryPath(name string) (_ string, err error) {
 			return "", err
 		}
 	}
-	return r.dataPath(filepath.Join(r.scratch.path, name))
+	dir, err := r.dataPath(r.scratch.named)
+	r.spec.Env = map[string]string{"DC_STATE_DIR": fmt.Sprint(r.scratch.ino, " ", dir)} // which the tasks check
+	return filepath.Join(dir, name), err
 }

@@ -82,9 +82,9 @@ func (r *mapRun) report(dir string, s mapStatus, printing bool) error {
 }
 
 func (r *mapRun) printPart(n int) error {
-	f, err := os.Open(fmt.Sprintf("%s/part-%05d", r.local(r.spec.Output), n))
+	f, err := os.Open(fmt.Sprintf("%s/output/part-%05d", r.scratch.path, n))
 	if err != nil {
-		return err
+		return r.scratch.withName(err)
 	}
 	defer f.Close()
 	if !r.env.JSON {

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -23,10 +24,16 @@ const (
 	scratchPrefix = ".dcctl-"
 	// scratchAge is how long the directory of an interrupted run is kept: as long as its jobs are by default.
 	scratchAge = dc.JobAge
+	// scratchSearchBits are added to the mode if a task of another user must reach what is inside.
+	scratchSearchBits = 0o011
 )
 
 // scratchName matches what newName makes, and no name that a person would choose.
 var scratchName = regexp.MustCompile(`^` + regexp.QuoteMeta(scratchPrefix) + `(each|map|xargs-\w+)-[a-z2-7]{16}$`)
+
+// scratchEntry matches the names that each, xargs and map make in a scratch directory.
+var scratchEntry = regexp.MustCompile(
+	`^(lock|new|state\.json|\d+(\.end|\.wanted)?|xargs-.*|inputs|output|\.mapreduce-\d+)$`)
 
 // A scratchArea is the directory of /dc/data in which runs of each and xargs make their scratch directories.
 type scratchArea struct {
@@ -34,10 +41,13 @@ type scratchArea struct {
 	dir   string // relative to the mount
 }
 
-// A scratch is a directory that only its user can enter. It is locked while a dcctl uses it.
+// A scratch is a directory that only its user can enter. It is locked while a dcctl uses it. Its parent may be another
+// user's, who can put anything in its place, so dcctl uses it through a descriptor, and tasks check its inode number.
 type scratch struct {
-	path string
-	lock *os.File
+	path      string // leads through dir
+	named     string // the path by which it was opened
+	ino       uint64
+	dir, lock *os.File
 }
 
 func stateDirFlag(fs *flag.FlagSet, dir *string) {
@@ -97,20 +107,65 @@ func (a scratchArea) newName(kind string) string {
 	return filepath.Join(a.dir, randomName(scratchPrefix+kind))
 }
 
+// mayBeReplaced is false for the top of /dc/data, which is root's and sticky. Tasks save their check there.
+func (a scratchArea) mayBeReplaced() bool { return a.dir != "data" }
+
 func (a scratchArea) create(name string) (*scratch, error) {
-	path := filepath.Join(a.mount, name)
-	if err := os.Mkdir(path, 0o700); err != nil {
+	named := filepath.Join(a.mount, name)
+	if err := os.Mkdir(named, 0o700); err != nil {
 		return nil, fmt.Errorf("cannot make a temporary directory (see --state-dir): %w", err)
 	}
-	s, err := lockScratch(path)
+	s, err := a.open(named, func(path string) bool {
+		entries, err := os.ReadDir(path)
+		return err == nil && len(entries) == 0
+	})
 	if err != nil {
-		return nil, errors.Join(err, os.RemoveAll(path))
+		_ = unix.Rmdir(named) // or a later sweep does
+	}
+	return s, err
+}
+
+// descriptorPath leads to an open directory, also for a child process.
+func descriptorPath(dir *os.File) string {
+	self, _ := os.Readlink("/proc/self") // getpid gives another number if /proc is that of an outer pid namespace
+	return fmt.Sprintf("/proc/%s/fd/%d/.", self, dir.Fd())
+}
+
+func inodeOf(info os.FileInfo) uint64 { return info.Sys().(*syscall.Stat_t).Ino }
+
+// open locks a private directory of the caller's, if accept says yes to its path. It fails with EWOULDBLOCK if the
+// directory is in use.
+func (a scratchArea) open(named string, accept func(path string) bool) (*scratch, error) {
+	dir, err := os.OpenFile(named, unix.O_PATH|unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return nil, err
+	}
+	s := &scratch{path: descriptorPath(dir), named: named, dir: dir}
+	info, err := a.statOwn(s.path)
+	if errors.Is(err, os.ErrNotExist) ||
+		err == nil && (info.Mode().Perm()&^scratchSearchBits != 0o700 || !accept(s.path)) {
+		err = fmt.Errorf("another user has replaced %s", named)
+	}
+	if err == nil {
+		s.ino = inodeOf(info)
+		s.lock, err = lockScratch(s.path)
+	}
+	if err != nil {
+		return nil, errors.Join(s.withName(err), dir.Close())
 	}
 	return s, nil
 }
 
-// lockScratch fails with EWOULDBLOCK if the directory is in use.
-func lockScratch(path string) (*scratch, error) {
+// isLeftByARun tells a scratch directory from another private one of the caller's that was given such a name.
+func isLeftByARun(path string) bool {
+	entries, err := os.ReadDir(path)
+	foreign := func(e os.DirEntry) bool { return !scratchEntry.MatchString(e.Name()) }
+	marks := func(e os.DirEntry) bool { return e.Name() == "lock" || e.Name() == "state.json" }
+	return err == nil && !slices.ContainsFunc(entries, foreign) &&
+		(len(entries) == 0 || slices.ContainsFunc(entries, marks))
+}
+
+func lockScratch(path string) (*os.File, error) {
 	f, err := os.OpenFile(path+"/lock", os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, err
@@ -122,7 +177,7 @@ func lockScratch(path string) (*scratch, error) {
 		f.Close()
 		return nil, &os.PathError{Op: "flock", Path: f.Name(), Err: err}
 	}
-	return &scratch{path, f}, nil
+	return f, nil
 }
 
 // sweep removes the caller's scratch directories that were left long ago, and returns the remaining ones of a kind.
@@ -143,7 +198,7 @@ func (a scratchArea) sweep(kind string) (paths []string, err error) {
 			continue
 		}
 		if time.Since(info.ModTime()) > scratchAge {
-			if s, err := lockScratch(path); err == nil && s.remove() == nil {
+			if s, err := a.open(path, isLeftByARun); err == nil && s.remove() == nil {
 				continue
 			}
 		}
@@ -171,20 +226,39 @@ func (a scratchArea) statOwn(path string) (os.FileInfo, error) {
 // publish creates or replaces a file so that readers see all of it or nothing.
 func (s *scratch) publish(name string, data []byte) error {
 	if err := os.WriteFile(s.path+"/new", data, 0o600); err != nil {
-		return err
+		return s.withName(err)
 	}
 	return os.Rename(s.path+"/new", s.path+"/"+name)
 }
 
-// remove empties the directory first. RemoveAll would try rmdir at once, and that failure would hide the run's own
-// error in /dc/.dc/errors.
-func (s *scratch) remove() error {
-	defer s.lock.Close()
-	entries, _ := os.ReadDir(s.path) // the last RemoveAll reports what is wrong
-	for _, e := range entries {
-		_ = os.RemoveAll(s.path + "/" + e.Name())
+// withName gives an error the path that the user knows, by which explain also finds its cause.
+func (s *scratch) withName(err error) error {
+	if e, ok := errors.AsType[*os.PathError](err); ok {
+		e.Path = strings.Replace(e.Path, s.path, s.named, 1)
 	}
-	return os.RemoveAll(s.path)
+	return err
+}
+
+func (s *scratch) close() {
+	s.lock.Close()
+	s.dir.Close()
+}
+
+// remove uses the directory's name only for rmdir, which harms nothing that has taken its place.
+func (s *scratch) remove() error {
+	defer s.close()
+	entries, err := os.ReadDir(s.path)
+	for _, e := range entries {
+		err = cmp.Or(err, os.RemoveAll(s.path+"/"+e.Name()))
+	}
+	var failed error = unix.EINTR
+	for failed == unix.EINTR {
+		failed = unix.Rmdir(s.named)
+	}
+	if failed == nil || failed == unix.ENOENT {
+		return nil
+	}
+	return cmp.Or(s.withName(err), error(&os.PathError{Op: "rmdir", Path: s.named, Err: failed}))
 }
 
 // removeScratch only warns if it fails.

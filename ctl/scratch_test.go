@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -40,5 +41,78 @@ func TestEachGoesOnIfItsInputCannotBeStored(t *testing.T) {
 	})
 	if err != nil {
 		t.Errorf("got %v, want only a warning", err)
+	}
+}
+
+// replaceScratch puts a link in the place of the area's only scratch directory.
+func replaceScratch(t *testing.T, area scratchArea, target string) {
+	t.Helper()
+	found, _ := filepath.Glob(filepath.Join(area.mount, area.dir, scratchPrefix+"*"))
+	if len(found) != 1 {
+		t.Fatalf("got the scratch directories %q", found)
+	}
+	if err := errors.Join(os.Rename(found[0], area.mount+"/moved"), os.Symlink(target, found[0])); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestAScratchDirectoryFollowsNoLinkInItsPlace(t *testing.T) {
+	_, area, private := newVolumeArea(t)
+	s, err := area.create(area.newName("map"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	replaceScratch(t, area, private)
+	if err := s.publish("0", nil); err != nil {
+		t.Fatal(err)
+	}
+	_ = s.remove() // the link is no directory
+	if left, _ := os.ReadDir(private); len(left) != 1 || left[0].Name() != "disk" {
+		t.Errorf("the link's target has %v, want only disk", left)
+	}
+}
+
+func TestADirectoryThatWasRenamedToAScratchDirectoryIsNotSwept(t *testing.T) {
+	_, area, private := newVolumeArea(t)
+	renamed, old := area.mount+"/"+area.newName("map"), time.Now().Add(-2*scratchAge)
+	if err := errors.Join(os.Rename(private, renamed), os.Chtimes(renamed, old, old)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := area.sweep("map"); err != nil {
+		t.Fatal(err)
+	}
+	if left, _ := os.ReadDir(renamed); len(left) != 1 {
+		t.Errorf("it has %v, want only disk", left)
+	}
+}
+
+func TestATaskOfEachReadsOnlyTheInputOfItsRun(t *testing.T) {
+	for replaced, want := range map[bool]string{false: "own\n", true: ""} {
+		env, area, other := newVolumeArea(t)
+		env.Stdin, area.dir = strings.NewReader("own\n"), "data/private/disk"
+		err := errors.Join(os.WriteFile(other+"/0", []byte("other\n"), 0o644), os.WriteFile(other+"/1.end", nil, 0o644))
+		spec := &shellSpec{Command: []string{"cat"}}
+		err = errors.Join(err, withStdin(t.Context(), env, area, spec, func(ctx context.Context) error {
+			run := func() ([]byte, error) {
+				task := exec.CommandContext(ctx, spec.Command[0], spec.Command[1:]...)
+				task.Env, task.WaitDelay = append(os.Environ(), "DC_ROOT="+area.mount), time.Second
+				for name, value := range spec.Env {
+					task.Env = append(task.Env, name+"="+value)
+				}
+				return task.Output()
+			}
+			got, err := run()
+			if replaced {
+				replaceScratch(t, area, other)
+				got, err = run()
+			}
+			if string(got) != want || (err != nil) != replaced {
+				t.Errorf("replaced %v: got %q, %v; want %q", replaced, got, err, want)
+			}
+			return nil
+		}))
+		if err != nil {
+			t.Fatal(err)
+		}
 	}
 }

@@ -182,8 +182,12 @@ func (o *volumeImport) makeDisk(ctx context.Context) error {
 	if err := o.makeSource(disk); err != nil {
 		return err
 	}
+	to, err := disk.source()
+	if err != nil {
+		return err
+	}
 	o.Name, o.Constraints = disk.job, []string{notOnWorkers}
-	o.Volumes = map[string]diskVolume{diskTarget: {Source: disk.spec, Disk: work.Disk.Format(o.sizeMiB)}}
+	o.Volumes = map[string]diskVolume{diskTarget: {Source: to.spec, Ino: to.ino, Disk: work.Disk.Format(o.sizeMiB)}}
 	if err := o.copyFiles(ctx, before); err != nil {
 		return err
 	}

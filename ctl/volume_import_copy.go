@@ -90,7 +90,7 @@ func (s *importScan) chowns(user fileOwner) io.Reader {
 
 func (o *volumeImport) copyFiles(ctx context.Context, scan *importScan) error {
 	if o.from.spec != "" {
-		o.Volumes[dirTarget] = diskVolume{Source: o.from.spec, ReadOnly: true}
+		o.Volumes[dirTarget] = diskVolume{Source: o.from.spec, Ino: o.from.ino, ReadOnly: true}
 		// With -a alone, cp says nothing about an attribute that it cannot copy.
 		return o.runCopy(ctx, scan, "cp -a --preserve=xattr "+dirTarget+"/. .; sh -e", scan.chowns(o.user))
 	}

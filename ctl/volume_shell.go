@@ -96,11 +96,16 @@ func (o *volumeShell) open(ctx context.Context, env *Env, name string, command [
 		if err := tellDir(clone.path, "clone "+url.PathEscape(source.spec)+" disk"); err != nil {
 			return err
 		}
-		o.Name, o.readOnly, source.spec = clone.job, true, clone.spec
+		if source, err = clone.source(); err != nil {
+			return err
+		}
+		o.Name, o.readOnly = clone.job, true
 	}
 	// A disk never shrinks, so the least size leaves it as it is.
 	size := fmt.Sprint(jobspec.MinDiskMiB, "M")
-	o.Volumes = map[string]diskVolume{diskTarget: {Source: source.spec, Disk: size, ReadOnly: o.readOnly}}
+	o.Volumes = map[string]diskVolume{
+		diskTarget: {Source: source.spec, Ino: source.ino, Disk: size, ReadOnly: o.readOnly},
+	}
 	if !o.workers && !env.isUntrusted(source.spec) {
 		o.Constraints = []string{notOnWorkers}
 	}

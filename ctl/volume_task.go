@@ -61,6 +61,7 @@ type diskVolume struct {
 	Source   string `json:"source"`
 	Disk     string `json:"disk,omitzero"`
 	ReadOnly bool   `json:"read-only,omitzero"`
+	Ino      uint64 `json:"inode,omitzero"` // since another user may change where Source leads
 }
 
 func (t *diskTask) addFlags(fs *flag.FlagSet) {
@@ -95,6 +96,12 @@ func (t *diskTask) run(ctx context.Context, env, streams *Env, command []string,
 }
 
 func (t *diskTask) submit(ctx context.Context, env Env) (string, error) {
+	if env.isBefore015(ctx) {
+		for target, v := range t.Volumes {
+			v.Ino = 0
+			t.Volumes[target] = v
+		}
+	}
 	text, _ := json.Marshal(struct {
 		*diskTask
 		Command  []string `json:"command"`
@@ -150,6 +157,7 @@ type dataPath struct {
 	local string // on this machine
 	spec  string // as specs name it; empty outside /dc/data
 	owner fileOwner
+	ino   uint64
 	dir   *os.File // stays the same directory if another user changes the path
 }
 
@@ -174,7 +182,7 @@ func (a scratchArea) findDir(name string) (p dataPath, err error) {
 	if err != nil {
 		return p, err
 	}
-	p.owner = fileOwnerOf(info)
+	p.owner, p.ino = fileOwnerOf(info), inodeOf(info)
 	inside, ok := belowMount(a.mount, name)
 	if !ok || !jobspec.Within(inside, "data") {
 		p.local, err = filepath.EvalSymlinks(name)

@@ -23,7 +23,18 @@ const (
 )
 
 // pageScript runs a task's command, which replaces the shell. It goes on only if the page could not be read.
-const pageScript = `for _ in 1 2 3; do command . "$DC_ROOT/$1.$((DC_INDEX / $2))"; sleep 1; done; exit 126`
+const pageScript = `for _ in 1 2 3; do command . "$1.$((DC_INDEX / $2))"; sleep 1; done; exit 126`
+
+// One of these comes before pageScript, and makes $1 an absolute path. The second leads it through a descriptor of the
+// directory, which must have the inode number $3.
+const (
+	findPagesScript = `set -- "$DC_ROOT/$1" $2; `
+	holdPagesScript = `for _ in 1 2 3; do command exec 9<"$DC_ROOT/${1%/*}/." && break; sleep 1; done
+set -- "/proc/self/fd/9/${1##*/}" $2 $3 $(ls -di /proc/self/fd/9/.)
+[ "$3" = "${4-}" ] || { echo "` + scratchReplaced + `" >&2; exit 126; }
+`
+	scratchReplaced = "dcctl: the temporary directory has been moved or replaced (see --state-dir)"
+)
 
 // An xargsJob is submitted with the tasks that have been read, and grows by those that follow while it runs.
 type xargsJob struct {
@@ -96,10 +107,14 @@ func (r *xargsRun) submit(ctx context.Context, end int) (*xargsJob, error) {
 	if err := r.writePages(ctx, job, 0, func() error { return r.state.addJob(job) }); err != nil {
 		return nil, err
 	}
-	inMount := strings.TrimPrefix(r.state.dir.path, r.area.mount+"/") + "/" + job.name
+	inMount := strings.TrimPrefix(r.state.dir.named, r.area.mount+"/") + "/" + job.name
+	script := findPagesScript + pageScript
+	if r.area.mayBeReplaced() {
+		script = holdPagesScript + pageScript
+	}
 	spec := &shellSpec{
 		Name: job.name, Type: "batch", Count: job.count, Parallel: r.parallel, Retries: r.retries,
-		Command: []string{"/bin/sh", "-c", pageScript, "xargs", inMount, fmt.Sprint(pageTasks)},
+		Command: []string{"/bin/sh", "-c", script, "xargs", inMount, fmt.Sprint(pageTasks), fmt.Sprint(r.state.dir.ino)},
 		CPU:     r.cpu, Memory: r.memory, OOM: "fail", Constraints: splitConstraints(r.where), Spread: "node",
 	}
 	if r.timeout > 0 {
@@ -147,9 +162,12 @@ func (r *xargsRun) writePages(ctx context.Context, job *xargsJob, from int, save
 	var cases []byte
 	for index := from; index < job.size() && writing.Err() == nil; index++ {
 		line := r.template.line(r.itemsOf(job.task(index)))
+		if r.area.mayBeReplaced() {
+			line = "exec 9<&-; " + line
+		}
 		if len(line) > maxPagedBytes {
 			add(fmt.Sprint(".task", index), fmt.Appendf(nil, "%d) %s;; ", index, line))
-			line = `command . "$DC_ROOT/$1.task$DC_INDEX"`
+			line = `command . "$1.task$DC_INDEX"`
 		}
 		cases = fmt.Appendf(cases, "%d) %s;; ", index, line)
 		if (index+1)%pageTasks == 0 || index+1 == job.size() {
@@ -157,7 +175,7 @@ func (r *xargsRun) writePages(ctx context.Context, job *xargsJob, from int, save
 			cases = nil
 		}
 	}
-	return cmp.Or(writers.Wait(), ctx.Err())
+	return cmp.Or(r.state.dir.withName(writers.Wait()), ctx.Err())
 }
 
 func appendToFile(path string, text []byte) error {

@@ -80,7 +80,7 @@ func TestXargsResumesOnlyARunWithItsInput(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := r.state.dir.path == dir; got != c.want || r.queue.status().first != r.state.Printed {
+		if got := r.state.dir.named == dir; got != c.want || r.queue.status().first != r.state.Printed {
 			t.Errorf("%+v: resumed is %v, with the queue at %+v", c, got, r.queue.status())
 		}
 		r.state.dir.lock.Close()

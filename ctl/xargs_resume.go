@@ -159,7 +159,7 @@ func (r *xargsRun) takeOver(e earlierRun) error {
 		return err
 	}
 	if s.Input.Digest != e.Input.Digest { // it went on while the input was compared
-		s.dir.lock.Close()
+		s.dir.close()
 		return errRunning
 	}
 	if r.state = s; s.Input.Tasks == 0 {

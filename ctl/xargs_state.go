@@ -30,11 +30,11 @@ func (s *xargsState) load(path string) (err error) {
 	if _, err = os.Stat(path + "/state.json"); err != nil { // its maker may be about to take the lock
 		return err
 	}
-	if s.dir, err = lockScratch(path); err != nil {
+	if s.dir, err = s.area.open(path, isLeftByARun); err != nil {
 		return err
 	}
-	if err = readStatus(path+"/state", s); err != nil {
-		s.dir.lock.Close()
+	if err = readStatus(s.dir.path+"/state", s); err != nil {
+		s.dir.close()
 		return fmt.Errorf("cannot resume from %s: %w", path, err)
 	}
 	return nil
@@ -67,7 +67,7 @@ func (s *xargsState) advance(status int) {
 func (s *xargsState) addJob(job *xargsJob) error {
 	text, _ := json.Marshal(job.tasks)
 	if err := os.WriteFile(s.dir.path+"/"+job.name+".json", text, 0o600); err != nil {
-		return err
+		return s.dir.withName(err)
 	}
 	if s.Next == nil {
 		s.Next = map[string]int{}
@@ -122,7 +122,7 @@ func (s *xargsState) unused() bool {
 
 // suspend kills the running tasks, and leaves the state for --resume.
 func (s *xargsState) suspend() {
-	defer s.dir.lock.Close()
+	defer s.dir.close()
 	if err := s.save(); err != nil {
 		fmt.Fprintln(s.env.Stderr, "dcctl: --resume may repeat the last output:", err)
 	}
