@@ -56,6 +56,7 @@ func composeDown(ctx context.Context, c composeCall) error {
 		}
 		err = p.removeVolumes(deleted, kept, removed)
 	}
+	c.pruneImages(p)
 	return errors.Join(err, p.store.Save(), removed.print(c.Stdout, c.JSON))
 }
 

@@ -42,6 +42,7 @@ func (c composeCall) rollAndPrint(ctx context.Context, p *composeProject, steps 
 	if err := c.roll(ctx, p, steps); err != nil {
 		return err
 	}
+	c.pruneImages(p)
 	return c.printSteps(steps)
 }
 
@@ -123,6 +124,11 @@ func (c composeCall) begin(ctx context.Context, p *composeProject, s *composeSte
 	if s.onlyWaits {
 		s.action = "unchanged"
 		return nil
+	}
+	if s.keepsSpec {
+		if err := c.renewImage(p, s); err != nil {
+			return err
+		}
 	}
 	return s.submit(ctx, p)
 }

@@ -113,6 +113,10 @@ func (c composeCall) submitOneOff(ctx context.Context) (p *composeProject, dir s
 	if err != nil {
 		return nil, "", err
 	}
+	if spec.NoRequeue = c.oneOff.Detach; spec.NoRequeue && c.isBefore015(ctx) {
+		spec.NoRequeue = false
+		c.warn("until the upgrade is finalized, the command starts again if its node is lost")
+	}
 	own.onlyWaits = true
 	err = c.roll(ctx, p, steps)
 	for _, s := range steps {
@@ -129,7 +133,9 @@ func (c composeCall) submitOneOff(ctx context.Context) (p *composeProject, dir s
 	}
 	env := *c.Env
 	env.Stdin = bytes.NewReader(spec.YAML())
-	dir, err = env.submit(ctx, "-")
+	if dir, err = env.submit(ctx, "-"); err == nil {
+		c.pruneImages(p)
+	}
 	return p, dir, err
 }
 

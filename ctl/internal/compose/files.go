@@ -69,6 +69,8 @@ type fileChange struct {
 	noteOnly     bool   // the store's stays as it is
 	imageOwner   string // see [Changes.imageOwner]
 	before014    bool
+	keepsOld     bool   // see replacedDir
+	top          string // the mounted directory that has source, or source itself
 }
 
 // A fileScan collects the files of this machine that an app mounts.
@@ -81,6 +83,8 @@ type fileScan struct {
 	written map[string]bool // results of hasWrites
 	seeded  map[string]bool // the paths at or below which a file was copied
 	altered []string        // the mounts in which services have changed or removed such a file
+	// rewritten names, by such a mount, one of those files that was written again on this machine without a change.
+	rewritten map[string]string
 }
 
 func newFileScan(s *Store, trusted bool) *fileScan {
@@ -123,7 +127,8 @@ func (s *fileScan) add(u upload, inputs io.Writer) error {
 			f.ModifiedNs = info.ModTime().UnixNano()
 		}
 		if f.Content != "" { // sockets and devices are left out
-			note(fileChange{file: f, path: path.Join(u.Path, strings.TrimPrefix(source, root)), source: source})
+			name := path.Join(u.Path, strings.TrimPrefix(source, root))
+			note(fileChange{file: f, path: name, source: source, top: root})
 		}
 		return err
 	})
@@ -183,6 +188,8 @@ func (s *fileScan) plan(c *fileChange) (err error) {
 	case s.whyStale(*c) != "":
 		return fmt.Errorf("%s may be outdated: %s, and services have written beside %s. Move the directory away on "+
 			"this machine, or add --trust-files to copy it", c.source, s.whyStale(*c), at)
+	default:
+		c.keepsOld = stored.hasContent() && withinAny(c.path, s.store.Written...) && s.isAltered(c.path)
 	}
 	return nil
 }
@@ -212,7 +219,7 @@ func (s *Store) describe(name string) (file, error) {
 // apply works through os.Root, because a task may have replaced a directory of a copy with a symbolic link.
 func (c fileChange) apply(s *Store) error {
 	if c.noteOnly {
-		s.Files[c.path] = c.file
+		s.noteCopied(c.path, c.file)
 		return nil
 	}
 	root, err := os.OpenRoot(s.dir)
@@ -233,6 +240,10 @@ func (c fileChange) apply(s *Store) error {
 			return err
 		}
 		return nil
+	case c.keepsOld && now.sameContent(c.replaces):
+		if err := keepReplaced(root, c.path); err != nil {
+			return fmt.Errorf("keep the file that %s replaces: %w", c.source, err)
+		}
 	}
 	if err = c.write(root, now); err == nil {
 		err = c.setOwner(root, s.Files[c.path])
@@ -240,7 +251,7 @@ func (c fileChange) apply(s *Store) error {
 	if err != nil {
 		return fmt.Errorf("copy %s: %w", c.source, err)
 	}
-	s.Files[c.path] = c.file
+	s.noteCopied(c.path, c.file)
 	return nil
 }
 
@@ -269,7 +280,7 @@ func (c fileChange) write(root *os.Root, old file) (err error) {
 	case c.source == "":
 		return replaceFile(root, c.path, c.Mode, strings.NewReader(c.inline))
 	}
-	in, err := os.Open(c.source)
+	in, err := c.openSource()
 	if err != nil {
 		return err
 	}
@@ -278,4 +289,12 @@ func (c fileChange) write(root *os.Root, old file) (err error) {
 		return err
 	}
 	return root.Chtimes(c.path, time.Time{}, time.Unix(0, c.ModifiedNs))
+}
+
+// openSource stays in the mounted directory, where another user may have put a symbolic link since the scan.
+func (c fileChange) openSource() (*os.File, error) {
+	if c.source == c.top {
+		return os.OpenFile(c.source, os.O_RDONLY|syscall.O_NOFOLLOW, 0)
+	}
+	return os.OpenInRoot(c.top, "."+strings.TrimPrefix(c.source, c.top))
 }

@@ -29,9 +29,16 @@ func (s *Store) describeImage(name string) (*image.Image, error) {
 
 // useImageFile does for an image that is given by its path what the caller does for one that it pulls.
 func (c *Changes) useImageFile(s *Service) {
-	switch img, err := c.store.describeImage(s.Image); {
+	var warnings []string
+	if s.Replicas > 0 {
+		s.spec.Image, warnings = c.store.pinImage(s.Image, s.spec.Env)
+	}
+	for _, w := range warnings {
+		c.Warnings = appendNew(c.Warnings, w)
+	}
+	switch img, err := c.store.describeImage(s.spec.Image); {
 	case err == nil:
-		c.Warnings = append(c.Warnings, s.UseImage(s.Image, img.Config.Volumes)...)
+		c.Warnings = append(c.Warnings, s.UseImage(s.spec.Image, img.Config.Volumes)...)
 		s.UseImageCheck(img.Health)
 	case !errors.Is(err, fs.ErrNotExist): // which the cluster refuses
 		report{"services." + s.Name, nil, &c.Warnings}.warn("image", "a volume that it declares is kept only if the "+

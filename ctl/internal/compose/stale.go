@@ -10,6 +10,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"missingos/scheduler/jobspec"
@@ -19,7 +20,9 @@ import (
 
 var emptyDigest = fmt.Sprintf("%x", sha256.Sum256(nil))
 
-func (f file) hasContent() bool { return f.Mode.IsRegular() && f.Content != emptyDigest }
+func (f file) hasContent() bool {
+	return f.Mode.IsRegular() && f.Content != "" && f.Content != emptyDigest
+}
 
 // hasEntries is false only for an empty directory, and for what does not exist.
 func hasEntries(name string) bool {
@@ -76,6 +79,8 @@ func (s *fileScan) whyStale(c fileChange) string {
 		why = "it is older than the file that was last copied"
 	case from == "" && c.ModifiedNs < s.store.savedNs: // release 0.13 recorded neither origins nor times
 		why = "it is older than the last `up`"
+	case !c.sameContent(s.store.Files[c.path]) && withinAny(c.path, s.store.Written...):
+		why = s.whyStaleDespiteItsTime(c)
 	}
 	for _, dir := range s.store.Written {
 		if why != "" && jobspec.Within(c.path, dir) && s.hasWrites(dir) {
@@ -83,6 +88,30 @@ func (s *fileScan) whyStale(c fileChange) string {
 		}
 	}
 	return ""
+}
+
+// whyStaleDespiteItsTime is for a copy in which services have changed files. cp, scp and git give old files new times.
+func (s *fileScan) whyStaleDespiteItsTime(c fileChange) string {
+	if !s.isAltered(c.path) {
+		return ""
+	}
+	if slices.Contains(s.store.Earlier[c.path], shortDigest(c.file)) {
+		return "an earlier `up` has replaced this version of it"
+	}
+	for _, dir := range s.altered {
+		if jobspec.Within(c.path, dir) && s.rewritten[dir] != "" {
+			return "it has come together with an old version of " + s.rewritten[dir]
+		}
+	}
+	return ""
+}
+
+// isAltered tells whether a path is in a mount in which services have changed or removed a file that was copied.
+func (s *fileScan) isAltered(name string) bool {
+	if s.seeded == nil {
+		s.surveyCopies()
+	}
+	return withinAny(name, s.altered...)
 }
 
 func (s *fileScan) hasWrites(dir string) bool {
@@ -105,9 +134,9 @@ func (s *fileScan) joinsData(name string) bool {
 	return withinAny(name, s.altered...) || !s.seeded[dir] && s.hasWrites(dir)
 }
 
-// surveyCopies sets seeded and altered.
+// surveyCopies sets seeded, altered and rewritten.
 func (s *fileScan) surveyCopies() {
-	s.seeded = map[string]bool{}
+	s.seeded, s.rewritten = map[string]bool{}, map[string]string{}
 	for name, copied := range s.store.Files {
 		// A file such as .gitignore only keeps a directory for data in a repository.
 		if copied.hasContent() && !strings.HasPrefix(filepath.Base(name), ".") {
@@ -115,12 +144,17 @@ func (s *fileScan) surveyCopies() {
 				s.seeded[dir] = true
 			}
 		}
+		local := s.local[name]
+		onlyNewTime := local.sameContent(copied) && copied.ModifiedNs != 0 && local.ModifiedNs != copied.ModifiedNs
 		for _, dir := range s.store.Written {
-			if !jobspec.Within(name, dir) || withinAny(dir, s.altered...) {
+			known := withinAny(dir, s.altered...) && (!onlyNewTime || s.rewritten[dir] != "")
+			if !jobspec.Within(name, dir) || known {
 				continue
 			}
 			if stored, err := s.store.describe(name); err != nil || !stored.sameContent(copied) {
-				s.altered = append(s.altered, dir)
+				if s.altered = appendNew(s.altered, dir); onlyNewTime {
+					s.rewritten[dir] = local.source
+				}
 			}
 		}
 	}

@@ -53,6 +53,10 @@ type State struct {
 	Origins    map[string]string `json:"origins,omitempty"`    // by path in the directory, the HOST:PATH of its files
 	Incomplete []string          `json:"incomplete,omitempty"` // paths whose first copy has begun and not ended
 	AsInDocker bool              `json:"as_in_docker,omitempty"`
+
+	// The same holds for these and release 0.14.
+	Earlier map[string][]string  `json:"earlier,omitempty"` // by path in the directory; see noteCopied
+	Images  map[string]imageFile `json:"images,omitempty"`  // by the name in the Compose file
 }
 
 // OpenStore returns the store of one of the caller's projects. It need not exist.
@@ -104,6 +108,7 @@ func (s *Store) stateFile() string { return filepath.Join(s.dir, "state.json") }
 // Read loads the state, which is empty for a project that was never started.
 func (s *Store) Read() error {
 	s.State = State{Files: map[string]file{}, Origins: map[string]string{}, Salt: rand.Text()}
+	s.Earlier, s.Images = map[string][]string{}, map[string]imageFile{}
 	text, err := os.ReadFile(s.stateFile())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -184,7 +189,7 @@ type secretValue struct {
 }
 
 // Prepare compares the services' files and secrets with the store, and puts their digest into the specs of those
-// that use them. It also decides which volumes are disks. It changes nothing in the cluster. A conflict or a missing
+// that use them. It also decides which volumes are disks. It changes nothing that a job uses. A conflict or a missing
 // input gives [Refusals].
 func (s *Store) Prepare(app *App, services []*Service) (*Changes, error) {
 	s.Disown(app.project)
@@ -230,6 +235,7 @@ func (s *Store) Prepare(app *App, services []*Service) (*Changes, error) {
 	if c.files, conflicts = files.changes(); len(refusals)+len(conflicts) > 0 {
 		return nil, Refusals(append(refusals, conflicts...))
 	}
+	c.warnOfReplaced()
 	c.warnOfSharing()
 	c.warnOfSecondCopies()
 	if app.before014 {

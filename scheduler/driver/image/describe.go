@@ -3,12 +3,16 @@ package image
 import (
 	"archive/tar"
 	"bufio"
+	"cmp"
+	"encoding/json"
 	"errors"
 	"io"
 	"io/fs"
 	"os"
 	"path"
 	"regexp"
+
+	oci "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"missingos/scheduler/jobspec"
 )
@@ -45,12 +49,27 @@ func describeDir(from fs.FS, dir, reference string) (*Image, error) {
 		if err != nil {
 			return nil, err
 		}
-		img.Config, img.Health = c.config, c.health
+		img.Config, img.Health, img.Identity = c.config, c.health, layoutIdentity(from, dir, reference)
 	case len(savedImages(from, dir)) > 0:
-		_, _, err := chooseSaved(from, dir, reference, img)
+		_, layers, err := chooseSaved(from, dir, reference, img)
+		settings, _ := json.Marshal([]any{img.Config, img.Health, layers})
+		img.Identity = string(settings)
 		return img, err
 	}
 	return img, nil
+}
+
+// layoutIdentity lists the entries of the index among which nodes of any architecture choose.
+func layoutIdentity(from fs.FS, dir, reference string) string {
+	var index oci.Index
+	_ = readJSON(from, path.Join(dir, oci.ImageIndexFile), &index) // choose has read it, if it matters
+	var named, all string
+	for _, d := range index.Manifests {
+		if all += d.Digest.String(); refersTo(cmp.Or(reference, defaultTag), d) {
+			named += d.Digest.String()
+		}
+	}
+	return cmp.Or(named, all)
 }
 
 // rootEntry matches the names that show an archive to be of a root directory, which has no settings.

@@ -34,6 +34,10 @@ type Image struct {
 	Note   string // for the task's status, if the image that was chosen may not be the one meant
 
 	Health *jobspec.Check `json:",omitempty"` // its Healthcheck
+
+	// Identity changes with this image, and not with others in its archive. Only [Describe] sets it, and not for a root
+	// directory or a tar of one.
+	Identity string `json:"-"`
 }
 
 // A Store keeps images. It is safe for concurrent use.
