@@ -55,6 +55,9 @@ func (s *Service) Chown(ctx context.Context, r *dcpb.JobsChownRequest) (*dcpb.Jo
 		return nil, err
 	}
 	defer release()
+	if err := t.expectBackups(ctx, j.Name); err != nil {
+		return nil, err
+	}
 	c := &command.JobsCommand{Op: &command.JobsCommand_Submit{Submit: sub.JobsSubmit}}
 	_, err = t.do(ctx, rpc.RequestID(r.Header), c)
 	return &dcpb.JobsText{}, err

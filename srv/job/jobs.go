@@ -167,6 +167,9 @@ func (s *Service) Submit(ctx context.Context, r *dcpb.JobsSubmitRequest) (*dcpb.
 		return nil, err
 	}
 	defer release()
+	if err := sub.term.expectBackups(ctx, sub.Name); err != nil {
+		return nil, err
+	}
 	res, err := sub.term.do(ctx, rpc.RequestID(r.Header), &command.JobsCommand{Op: &command.JobsCommand_Submit{Submit: sub.JobsSubmit}})
 	if sub.spec.Host {
 		s.cfg.auditHost(sub.who, cmp.Or(res.GetName(), sub.Name), err)
@@ -239,6 +242,9 @@ func (s *Service) Control(ctx context.Context, r *dcpb.JobsControlRequest) (*dcp
 	if err == nil {
 		err = s.cfg.prepareBreakpoints(ctx, p, r.Control)
 	}
+	if err == nil && r.Control.Verb == work.Control_FORGET {
+		err = t.expectBackups(ctx, t.nameOf(r.Control.Job))
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -262,6 +268,9 @@ func (s *Service) Configure(ctx context.Context, r *dcpb.JobsConfigureRequest) (
 	t, p, err := s.admit("job.configure", r.Header)
 	if err == nil {
 		err = s.cfg.admitConfigure(p, r.Change != nil)
+	}
+	if err == nil && r.Change != nil && r.Change.ExpectsBackups != nil {
+		err = s.cfg.Formats.Check(dc.Format015)
 	}
 	if err == nil && r.Change != nil {
 		_, err = t.do(ctx, rpc.RequestID(r.Header), &command.JobsCommand{Op: &command.JobsCommand_Configure{Configure: r.Change}})

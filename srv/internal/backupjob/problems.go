@@ -17,6 +17,9 @@ const (
 	Missed = "backup-missed"
 )
 
+const jobIsGone = "no backups are made, because their job was removed or replaced; " +
+	"run `dcctl backup schedule` with a destination, or with --off"
+
 // A backup may be late by its interval, within these bounds.
 const (
 	minGrace = 30 * time.Second
@@ -27,7 +30,9 @@ const (
 // changes. All users can read alerts, so they do not name the destination.
 func Problems(r storage.Reader) (_ []job.Problem, scheduled bool) {
 	j, s := read(r)
-	if s == nil {
+	if s == nil && job.Settings(r).GetExpectsBackups() {
+		return []job.Problem{{Name: Missed, Detail: jobIsGone, UntilMs: math.MaxInt64}}, false
+	} else if s == nil {
 		return nil, false
 	}
 	return s.problems(j, job.Runs(r, Name)), true

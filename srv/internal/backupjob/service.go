@@ -154,22 +154,34 @@ func (s *Service) kill(ctx context.Context, id uint64) error {
 	return err
 }
 
-// Remove implements cutpb.SchedulesServer. It leaves a job alone that merely has the name.
+// Remove implements cutpb.SchedulesServer. Nothing else ends a schedule without an alert.
 func (s *Service) Remove(ctx context.Context, _ *cutpb.ScheduleRequest) (*cutpb.Empty, error) {
+	if err := s.removeJob(ctx); err != nil {
+		return nil, err
+	}
+	settings, err := s.jobs.Configure(ctx, nil)
+	if settings.GetExpectsBackups() {
+		_, err = s.jobs.Configure(ctx, &work.Settings{ExpectsBackups: new(false)})
+	}
+	return &cutpb.Empty{}, err
+}
+
+// removeJob leaves a job alone that merely has the name.
+func (s *Service) removeJob(ctx context.Context) error {
 	j, found, err := s.find(ctx)
 	if err != nil || found == nil {
-		return &cutpb.Empty{}, err
+		return err
 	}
 	if err := s.kill(ctx, j.Id); err != nil {
-		return nil, err
+		return err
 	}
 	if j, err = s.jobs.Job(ctx, j.Id); err != nil { // a run may have begun since the first look
-		return nil, err
+		return err
 	}
 	if err := s.kill(ctx, j.Child); err != nil {
-		return nil, err
+		return err
 	}
-	return &cutpb.Empty{}, s.jobs.Control(ctx, &work.Control{Job: j.Id, Verb: work.Control_FORGET})
+	return s.jobs.Control(ctx, &work.Control{Job: j.Id, Verb: work.Control_FORGET})
 }
 
 // Show implements cutpb.SchedulesServer.
