@@ -124,3 +124,26 @@ func FuzzAnArchiveChangesOnlyItsDestination(f *testing.F) {
 		}
 	})
 }
+
+type writerFunc func([]byte) (int, error)
+
+func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
+
+func TestPackFollowsNoLinkThatReplacesADirectory(t *testing.T) {
+	enterTree(t)
+	err := errors.Join(os.WriteFile("src/d/a", make([]byte, 1<<20), 0o644),
+		os.WriteFile("dst/f", []byte("secret"), 0o600))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var archive bytes.Buffer
+	_ = Copy{From: "src"}.Pack(writerFunc(func(p []byte) (int, error) {
+		if archive.Len() == 0 { // in the middle of src/d/a
+			err = errors.Join(os.Rename("src/d", "moved"), os.Symlink("../dst", "src/d"))
+		}
+		return archive.Write(p)
+	}), io.Discard)
+	if err != nil || bytes.Contains(archive.Bytes(), []byte("secret")) {
+		t.Errorf("the archive has a file from outside, or: %v", err)
+	}
+}

@@ -3,6 +3,7 @@ package tools
 import (
 	"archive/tar"
 	"bufio"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -69,7 +70,7 @@ func (c Copy) Pack(archive, warnings io.Writer) error {
 	}
 	buffer := bufio.NewWriterSize(archive, 32<<10)
 	p := packer{tar.NewWriter(buffer), warnings}
-	if err := p.add(c.From, c.name(), info); err != nil {
+	if err := p.add(anywhere{}, c.From, c.name(), info); err != nil {
 		return err
 	}
 	return errors.Join(p.archive.Close(), buffer.Flush())
@@ -82,7 +83,35 @@ type packer struct {
 	warnings io.Writer
 }
 
-func (p packer) add(file, name string, info fs.FileInfo) (err error) {
+// A parent is the directory in which a file is looked up. Its owner may put a link in the file's place at any time.
+type parent interface {
+	Open(name string) (*os.File, error)
+	OpenRoot(name string) (*os.Root, error)
+	Readlink(name string) (string, error)
+}
+
+// anywhere is the parent of the path that the user has given.
+type anywhere struct{}
+
+func (anywhere) Open(name string) (*os.File, error)     { return os.Open(name) }
+func (anywhere) OpenRoot(name string) (*os.Root, error) { return os.OpenRoot(name) }
+func (anywhere) Readlink(name string) (string, error)   { return os.Readlink(name) }
+
+// openDir fails unless it opens the directory that seen describes.
+func openDir(in parent, name string, seen fs.FileInfo) (*os.Root, error) {
+	dir, err := in.OpenRoot(name)
+	if err != nil {
+		return nil, err
+	}
+	if now, err := dir.Stat("."); err != nil || !os.SameFile(now, seen) {
+		return nil, errors.Join(cmp.Or(err, errReplaced(name)), dir.Close())
+	}
+	return dir, nil
+}
+
+func errReplaced(name string) error { return fmt.Errorf("%s was replaced while it was copied", name) }
+
+func (p packer) add(in parent, file, name string, info fs.FileInfo) (err error) {
 	st := info.Sys().(*syscall.Stat_t)
 	h := &tar.Header{
 		Name: name, Mode: int64(st.Mode & 0o7777), Uid: int(st.Uid), Gid: int(st.Gid), ModTime: info.ModTime(),
@@ -90,24 +119,29 @@ func (p packer) add(file, name string, info fs.FileInfo) (err error) {
 	}
 	switch {
 	case isSpecial(info):
-		fmt.Fprintf(p.warnings, "%q is a socket, a pipe or a device, and was left out\n", file)
+		fmt.Fprintf(p.warnings, "%q is a socket, a pipe or a device, and was left out\n", name)
 		return nil
 	case info.IsDir():
 		h.Typeflag, h.Name = tar.TypeDir, name+"/"
-		return p.addDir(file, h)
+		return p.addDir(in, file, h, info)
 	case info.Mode().IsRegular():
 		h.Typeflag = tar.TypeReg
-		return p.addFile(file, h)
+		return p.addFile(in, file, h, info)
 	}
 	h.Typeflag = tar.TypeSymlink
-	if h.Linkname, err = os.Readlink(file); err != nil {
+	if h.Linkname, err = in.Readlink(file); err != nil {
 		return err
 	}
 	return p.archive.WriteHeader(h)
 }
 
-func (p packer) addDir(dir string, h *tar.Header) error {
-	entries, err := os.ReadDir(dir)
+func (p packer) addDir(in parent, name string, h *tar.Header, seen fs.FileInfo) error {
+	dir, err := openDir(in, name, seen)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	entries, err := fs.ReadDir(dir.FS(), ".")
 	if err != nil {
 		return err
 	}
@@ -115,9 +149,9 @@ func (p packer) addDir(dir string, h *tar.Header) error {
 		return err
 	}
 	for _, e := range entries {
-		info, err := e.Info()
+		info, err := dir.Lstat(e.Name())
 		if err == nil {
-			err = p.add(dir+"/"+e.Name(), h.Name+e.Name(), info)
+			err = p.add(dir, e.Name(), h.Name+e.Name(), info)
 		}
 		if err != nil {
 			return err
@@ -127,8 +161,8 @@ func (p packer) addDir(dir string, h *tar.Header) error {
 }
 
 // addFile copies a file that grows, such as a log, up to the size that it has when it is opened.
-func (p packer) addFile(file string, h *tar.Header) error {
-	f, err := os.Open(file)
+func (p packer) addFile(in parent, file string, h *tar.Header, seen fs.FileInfo) error {
+	f, err := in.Open(file)
 	if err != nil {
 		return err
 	}
@@ -136,6 +170,9 @@ func (p packer) addFile(file string, h *tar.Header) error {
 	info, err := f.Stat()
 	if err != nil {
 		return err
+	}
+	if in == (anywhere{}) && !os.SameFile(info, seen) {
+		return errReplaced(file)
 	}
 	h.Size = info.Size()
 	if err := p.archive.WriteHeader(h); err != nil {

@@ -80,7 +80,11 @@ func (u *unpacker) unpackDir(dir string, h *tar.Header) error {
 	} else if err := checkDir(os.Lstat, dir, err); err != nil {
 		return err
 	}
-	if u.root, err = os.OpenRoot(dir); err != nil {
+	seen, err := os.Lstat(dir)
+	if err != nil {
+		return err
+	}
+	if u.root, err = openDir(anywhere{}, dir, seen); err != nil {
 		return err
 	}
 	defer u.root.Close()
