@@ -2,7 +2,9 @@ package store
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -45,7 +47,7 @@ func (d Dir) Put(ctx context.Context, name string, data []byte) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	return explainWrite(d.path(name), d.replace(d.path(name), data))
+	return explainWrite(d.path(name), d.replace(name, data))
 }
 
 // explainWrite gives the error of a full disk its kind.
@@ -54,14 +56,27 @@ func explainWrite(path string, err error) error {
 		return dc.Errorf(dc.NoSpace, "write", path,
 			"%w; free some space, as `dcctl backup prune` does, and run the command again", errno)
 	}
-	return err
+	if err != nil {
+		return fmt.Errorf("write %s: %w", path, err)
+	}
+	return nil
 }
 
-func (d Dir) replace(path string, data []byte) error {
-	if err := makeDirs(filepath.Dir(path)); err != nil {
+// replace, like Remove, follows no link out of the directory, to which other users may be able to write.
+func (d Dir) replace(name string, data []byte) error {
+	if err := makeDirs(string(d)); err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(string(d), partialPrefix)
+	root, err := os.OpenRoot(string(d))
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	if err := d.makeDirsIn(root, filepath.Dir(name)); err != nil {
+		return err
+	}
+	partial := partialPrefix + rand.Text()
+	f, err := root.OpenFile(partial, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
@@ -72,13 +87,27 @@ func (d Dir) replace(path string, data []byte) error {
 		err = closeErr
 	}
 	if err == nil {
-		err = os.Rename(f.Name(), path)
+		err = root.Rename(partial, name)
 	}
 	if err != nil {
-		_ = os.Remove(f.Name()) // or else the next Lock removes it
+		_ = root.Remove(partial) // or else the next Lock removes it
 		return err
 	}
-	return syncDir(filepath.Dir(path))
+	return syncDir(d.path(filepath.Dir(name)))
+}
+
+// makeDirsIn is makeDirs below the directory.
+func (d Dir) makeDirsIn(root *os.Root, name string) error {
+	if _, err := root.Stat(name); name == "." || !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := d.makeDirsIn(root, filepath.Dir(name)); err != nil {
+		return err
+	}
+	if err := root.Mkdir(name, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return syncDir(d.path(filepath.Dir(name)))
 }
 
 // makeDirs creates a directory and its parents durably.
@@ -149,12 +178,19 @@ func (d Dir) List(ctx context.Context, fn func(name string, sizeBytes int64) err
 
 // Remove implements [Store].
 func (d Dir) Remove(ctx context.Context, names ...string) error {
+	root, err := os.OpenRoot(string(d))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	defer root.Close()
 	changed := map[string]bool{}
 	for _, name := range names {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		if err := os.Remove(d.path(name)); err == nil {
+		if err := root.Remove(name); err == nil {
 			changed[filepath.Dir(d.path(name))] = true
 		} else if !errors.Is(err, fs.ErrNotExist) {
 			return err

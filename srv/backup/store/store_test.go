@@ -240,3 +240,12 @@ func FuzzOpen(f *testing.F) {
 		}
 	})
 }
+
+func TestADirectoryChangesNothingWhereALinkInItLeads(t *testing.T) {
+	dir, other := t.TempDir(), t.TempDir()
+	must(t, errors.Join(os.WriteFile(other+"/kept", nil, 0o600), os.Symlink(other, dir+"/packs")))
+	put, removed := Dir(dir).Put(t.Context(), "packs/ab/new", nil), Dir(dir).Remove(t.Context(), "packs/kept")
+	if left, _ := os.ReadDir(other); len(left) != 1 || left[0].Name() != "kept" || put == nil || removed == nil {
+		t.Errorf("the link's target has %v after %v and %v", left, put, removed)
+	}
+}
