@@ -142,7 +142,7 @@ func (s *Service) Care(_ context.Context, q *dcpb.DataCareRequest) (*dcpb.DataCa
 		c.HearLoss(rpc.Principal(q.Header).Node)
 	}
 	out := c.Status(!q.NoRecount)
-	out.Leader = uint64(rpc.Principal(q.Header).Node)
+	out.Leader = uint64(s.cfg.Node)
 	return out, nil
 }
 

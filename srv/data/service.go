@@ -32,6 +32,7 @@ type Deleter interface {
 type Config struct {
 	Replicas replica.Replicas
 	Deleter  Deleter
+	Node     dc.NodeID // this one
 	// Groups reaches the other data groups. Without it there must be none.
 	Groups Groups
 	// Spread says dc.Unsupported while some node of the cluster knows only one data group. Default: all know more.
