@@ -87,7 +87,8 @@ func (a *Agent) parse(text []byte, sbatch bool) (*jobspec.Spec, error) {
 
 // freePort claims a port that neither a task has nor another program listens on; 0 if there is none.
 func (a *Agent) freePort() uint32 {
-	const ports = 1<<16 - dc.FirstDynamicPort
+	const doctorPorts = 8 // the highest, on which the nodes of this machine listen for dcctl doctor
+	const ports = 1<<16 - dc.FirstDynamicPort - doctorPorts
 	first := rand.Uint32N(ports)
 	for i := range uint32(ports) {
 		port := dc.FirstDynamicPort + (first+i)%ports

@@ -3,7 +3,6 @@ package service
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"net"
 	"slices"
 	"strconv"
@@ -38,7 +37,8 @@ func (s *Service) OpenPort(context.Context, *doctorpb.OpenPortRequest) (*doctorp
 	return &doctorpb.OpenPortReply{Port: uint32(port)}, err
 }
 
-// listenLikeTask avoids the ports of running tasks, which may not listen yet.
+// listenLikeTask begins with the highest ports, which agents give to no task. Tasks that release 0.14 has started may
+// have them without listening.
 func (s *Service) listenLikeTask() (net.Listener, error) {
 	host, _, _ := net.SplitHostPort(s.Env.Address)
 	if host != "localhost" && !net.ParseIP(host).IsLoopback() {
@@ -50,8 +50,8 @@ func (s *Service) listenLikeTask() (net.Listener, error) {
 			given[port] = true
 		}
 	}
-	for _, i := range rand.Perm(1<<16 - dc.FirstDynamicPort) {
-		if port := dc.FirstDynamicPort + i; !given[uint32(port)] {
+	for port := 1<<16 - 1; port >= dc.FirstDynamicPort; port-- {
+		if !given[uint32(port)] {
 			l, err := net.Listen("tcp", net.JoinHostPort(host, strconv.Itoa(port)))
 			if !errors.Is(err, syscall.EADDRINUSE) {
 				return l, err
