@@ -48,9 +48,15 @@ type jobDisks struct {
 	found     map[string]FoundDisk    // by source
 }
 
-var onWorker = jobspec.Constraint{Label: "role", Op: "==", Value: "worker"}
+// A worker meets both. A full member can have an operator's label role=worker, and then also has dc.member.
+var (
+	onWorker    = jobspec.Constraint{Label: "role", Op: "==", Value: "worker"}
+	notOnMember = jobspec.Constraint{Label: "dc.member", Op: "!=", Value: "true"}
+)
 
-func (n *Node) isWorker() bool { return n.Labels[onWorker.Label] == onWorker.Value }
+func (n *Node) isWorker() bool {
+	return n.Labels[onWorker.Label] == onWorker.Value && n.Labels[notOnMember.Label] != notOnMember.Value
+}
 
 func newDiskIndex() diskIndex {
 	return diskIndex{map[diskKey]map[diskUse]bool{}, map[uint64][]Allocation{}, map[uint64][]uint64{}}

@@ -103,6 +103,7 @@ func (r *round) askForAll(tasks []Allocation, mindTrust bool) *ask {
 		spec.Preemptible = spec.Preemptible && v.Preemptible
 		if mindTrust && task.needsWorker() {
 			a.eligible.and(r.matching(onWorker))
+			a.eligible.and(r.matching(notOnMember))
 		}
 		for _, local := range r.pins(v, task.Index) {
 			a.eligible.keepOnly(r.byID[local.Node].at)

@@ -56,7 +56,8 @@ func (s *stage) openDisks() {
 			continue
 		}
 		j, c := a.Version.Job, &command.JobsVolumes{}
-		worker, allowed := s.Cell.Node(a.Task().Node).Labels["role"] == "worker", true
+		labels := s.Cell.Node(a.Task().Node).Labels
+		worker, allowed := labels["role"] == "worker" && labels["dc.member"] == "", true
 		for i, v := range a.Version.Volumes {
 			source := v.SourceFor(map[string]string{"DC_INDEX": fmt.Sprint(a.Index)})
 			dir := uint64(crc32.ChecksumIEEE([]byte(strings.ReplaceAll(source, "link-", ""))))

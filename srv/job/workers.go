@@ -23,8 +23,9 @@ type Member struct {
 
 const (
 	roleLabel    = "role"
-	maxSaidBytes = 64      // of a text that a worker says about itself
-	maxCapacity  = 1 << 40 // of a resource of a worker, so that sums do not overflow
+	memberLabel  = "dc.member" // tells the scheduler that the label role=worker is only an operator's
+	maxSaidBytes = 64          // of a text that a worker says about itself
+	maxCapacity  = 1 << 40     // of a resource of a worker, so that sums do not overflow
 )
 
 // machineLabels are the labels that only a node itself can know.
@@ -41,6 +42,8 @@ func (c *Config) recordOf(offer *work.Node) *work.Node {
 	}
 	if offer.Labels[roleLabel] == "" { // an operator's own label of that name stays
 		offer.Labels[roleLabel] = "member"
+	} else if offer.Labels[roleLabel] == "worker" {
+		offer.Labels[memberLabel] = "true"
 	}
 	return offer
 }
@@ -50,6 +53,7 @@ func workerRecord(offer *work.Node, m Member) *work.Node {
 	short := func(said string) string { return strings.ToValidUTF8(said[:min(len(said), maxSaidBytes)], "") }
 	labels := map[string]string{}
 	maps.Copy(labels, m.Labels)
+	delete(labels, memberLabel)
 	for _, key := range machineLabels {
 		labels[key] = short(offer.Labels[key])
 	}
