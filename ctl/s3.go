@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"strings"
 
+	"missingos/srv/dc/units"
 	"missingos/srv/s3state"
 )
 
@@ -26,6 +27,8 @@ type s3Options struct {
 	port  int
 	noTLS bool
 	names []string
+
+	md5UpToBytes uint64
 }
 
 func s3Commands() []*Command {
@@ -76,7 +79,17 @@ func s3Flags(fs *flag.FlagSet) any {
 	o := new(s3Options)
 	fs.IntVar(&o.port, "port", 9000, "the `port` on each node; with 0 each picks a free one")
 	fs.BoolVar(&o.noTLS, "no-tls", false, "serve plain HTTP, for use behind a proxy")
-	fs.Func("name", "a further `host` name or address for the certificate; may be repeated", func(name string) error {
+	const md5Usage = "the `size` up to which a file from the mount gets its MD5 as ETag, " +
+		"while clients wait (default 32M)"
+	fs.Func("md5-up-to", md5Usage, func(word string) (err error) {
+		o.md5UpToBytes, err = units.ParseSize(word)
+		if err == nil && (o.md5UpToBytes < 8<<10 || o.md5UpToBytes > 5<<30) {
+			return errors.New("it must be between 8K and 5G")
+		}
+		return err
+	})
+	const nameUsage = "a further `host` name or address, for the certificate and for BUCKET.HOST; may be repeated"
+	fs.Func("name", nameUsage, func(name string) error {
 		if !hostForm.MatchString(name) {
 			return errors.New("not a host name or an address")
 		}
@@ -93,6 +106,9 @@ func (o *s3Options) spec() string {
 	}
 	for _, name := range o.names {
 		flags += " --name=" + name
+	}
+	if o.md5UpToBytes > 0 {
+		flags += fmt.Sprint(" --md5-up-to=", o.md5UpToBytes)
 	}
 	return fmt.Sprintf(s3Spec, scheme, o.port, strings.ToUpper(scheme), flags, findProgram)
 }

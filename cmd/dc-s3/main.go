@@ -27,15 +27,16 @@ var version = "unknown" // set by the Makefile
 func main() {
 	hostname, _ := os.Hostname()
 	cfg := gateway.Config{
-		Hosts: []string{"s3.svc.dc", "localhost", hostname},
-		Log:   slog.New(slog.NewTextHandler(os.Stderr, nil)),
+		Hosts: []string{"s3.svc.dc"}, MachineNames: []string{"localhost", hostname},
+		Log: slog.New(slog.NewTextHandler(os.Stderr, nil)),
 	}
 	flag.StringVar(&cfg.Mount, "mount", "/dc", "`directory` where /dc is mounted")
 	flag.BoolVar(&cfg.NoTLS, "no-tls", false, "serve plain HTTP")
-	flag.Func("name", "a further `host` name or address for the certificate; may be repeated", func(name string) error {
+	flag.Func("name", "a further `host` name or address of the endpoint; may be repeated", func(name string) error {
 		cfg.Hosts = append(cfg.Hosts, name)
 		return nil
 	})
+	flag.Int64Var(&cfg.MD5UpToBytes, "md5-up-to", 0, "the `bytes` up to which an ETag is an MD5 (default 32 MiB)")
 	address := flag.String("address", "127.0.0.1", "the `address` to listen on")
 	port := flag.Int("port", 9000, "the `port` to listen on")
 	flag.Usage = func() {

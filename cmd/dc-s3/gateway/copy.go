@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"io"
+	"strings"
+	"time"
 
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
@@ -18,7 +20,7 @@ var errSourceChanged = errors.New("the file was changed through the mount while 
 
 func (s *store) CopyObject(ctx context.Context, in s3response.CopyObjectInput) (s3response.CopyObjectOutput, error) {
 	return answer(ctx, s, *in.Bucket, func(r *request) (out s3response.CopyObjectOutput, _ error) {
-		r.reportProgress()
+		r.reportProgress(time.Now())
 		source, err := r.openSource(*in.CopySource, backend.PreConditions{
 			IfMatch: in.CopySourceIfMatch, IfNoneMatch: in.CopySourceIfNoneMatch,
 			IfModSince: in.CopySourceIfModifiedSince, IfUnmodeSince: in.CopySourceIfUnmodifiedSince,
@@ -37,6 +39,9 @@ func (s *store) CopyObject(ctx context.Context, in s3response.CopyObjectInput) (
 		o, err := r.put(*in.Key, func(o *object) error {
 			o.properties = given
 			algorithm := cmp.Or(upper(string(in.ChecksumAlgorithm)), source.Checksum.Algorithm)
+			if source.st.Size > s.hashedBytes && algorithm == source.Checksum.Algorithm {
+				return o.copyUnread(source)
+			}
 			return o.copyFrom(source, 0, source.st.Size, algorithm)
 		})
 		if err != nil {
@@ -70,7 +75,7 @@ func copiedProperties(ctx context.Context, in s3response.CopyObjectInput, source
 
 func (s *store) UploadPartCopy(ctx context.Context, in *s3.UploadPartCopyInput) (s3response.CopyPartResult, error) {
 	return answer(ctx, s, *in.Bucket, func(r *request) (out s3response.CopyPartResult, _ error) {
-		r.reportProgress()
+		r.reportProgress(time.Now())
 		source, err := r.openSource(*in.CopySource, backend.PreConditions{
 			IfMatch: in.CopySourceIfMatch, IfNoneMatch: in.CopySourceIfNoneMatch,
 			IfModSince: in.CopySourceIfModifiedSince, IfUnmodeSince: in.CopySourceIfUnmodifiedSince,
@@ -113,17 +118,31 @@ func (r *request) openSource(header string, conditions backend.PreConditions) (*
 	if err != nil {
 		return nil, err
 	}
-	if o.evaluate(conditions) != nil {
-		o.Close()
+	if err := o.evaluate(conditions); err != nil {
+		if o.Close(); errors.Is(err, errHashing) {
+			return nil, err
+		}
 		return nil, errCondition
 	}
 	return o, nil
 }
 
+// copyUnread fills a new file with all of another, and gives it the same ETag, checksum and parts.
+func (o *object) copyUnread(source *object) (err error) {
+	o.ETag, o.Checksum = source.ETag, source.Checksum
+	if ends := source.upload().Parts; len(ends) > 0 {
+		if o.Upload, err = backend.MarshalMpUploadMetadata(backend.MpUploadMetadata{Parts: ends}, false); err != nil {
+			return err
+		}
+	}
+	return o.appendObject(source, 0, source.st.Size)
+}
+
 // copyFrom fills a new file with a range of another. It reads the range only if its sums are not known.
 func (o *object) copyFrom(source *object, offset, length int64, algorithm types.ChecksumAlgorithm) error {
 	o.ETag, o.Checksum = source.ETag, source.Checksum
-	if length != source.st.Size || length > maxPutBytes || source.Upload != nil || algorithm != o.Checksum.Algorithm {
+	isMD5 := !strings.Contains(source.ETag, "-")
+	if length != source.st.Size || length > maxPutBytes || !isMD5 || algorithm != o.Checksum.Algorithm {
 		b := body{source.section(offset, length), length, true, checksum{Algorithm: algorithm}}
 		if err := b.copyTo(io.Discard, &o.record); err != nil {
 			return err

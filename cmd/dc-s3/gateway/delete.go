@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/binary"
 	"encoding/xml"
 	"errors"
 	"io"
@@ -66,6 +67,9 @@ func deleteCondition(id types.ObjectIdentifier) condition {
 		return nil
 	}
 	return func(o *object) error {
+		if id.ETag != nil && o != nil && o.awaits(*id.ETag) {
+			return errHashing
+		}
 		if id.ETag != nil && (o == nil || !o.matches(*id.ETag)) {
 			return errCondition
 		}
@@ -207,16 +211,31 @@ func (f file) empty() bool {
 	}
 }
 
-// implicit tells whether a directory is the user's, is not an object, and has no permissions or settings of its own.
+// implicit tells whether a directory is not an object, and has no owner, permissions or settings of its own. Under a
+// default ACL its owner is only whoever has written there first.
 func (r *request) implicit(dir, parent file) bool {
 	st, err1 := dir.stat("")
 	marker, err2 := dir.xattr(recordXattr)
 	access, err3 := dir.xattr(accessACL)
 	passed, err4 := dir.xattr(defaultACL)
 	inherited, err5 := parent.xattr(defaultACL)
-	return cmp.Or(err1, err2, err3, err4, err5) == nil && int(st.Uid) == r.user.UID && marker == nil &&
-		bytes.Equal(access, inherited) && bytes.Equal(passed, inherited) &&
-		(inherited != nil || st.Mode&0o1777 == 0o777&^Umask) && !hasSettings(dir)
+	above, err6 := parent.stat("")
+	plain := st.Mode&0o1777 == 0o777&^Umask && (int(st.Uid) == r.user.UID || st.Uid == above.Uid)
+	return cmp.Or(err1, err2, err3, err4, err5, err6) == nil && marker == nil && (inherited != nil || plain) &&
+		followsACL(access, inherited) && followsACL(passed, inherited) && !hasSettings(dir)
+}
+
+// followsACL tells whether an ACL is the inherited one, or what `setfacl -R` has made of that and the mode 0755.
+func followsACL(acl, inherited []byte) bool {
+	// The format is that of linux/posix_acl_xattr.h: after a header, each entry has a tag, permissions and an id.
+	const headerBytes, entryBytes, owningGroup, others, readAndSearch = 4, 8, 0x04, 0x20, 0o5
+	widened := bytes.Clone(inherited)
+	for at := headerBytes; at+entryBytes <= len(widened); at += entryBytes {
+		if tag := binary.LittleEndian.Uint16(widened[at:]); tag == owningGroup || tag == others {
+			widened[at+2] |= readAndSearch
+		}
+	}
+	return bytes.Equal(acl, inherited) || bytes.Equal(acl, widened)
 }
 
 func hasSettings(dir file) bool {

@@ -172,7 +172,7 @@ func TestAReplacementRemovesWhatACrashedOneLeft(t *testing.T) {
 func TestAnEditBreaksOffADownload(t *testing.T) {
 	r := newRig(t)
 	r.write("k", "")
-	r.must(os.Truncate(r.path("k"), 2*maxHashedBytes))
+	r.must(os.Truncate(r.path("k"), 2*maxPutBytes))
 	resp, err := r.client.Do(r.request("GET", "/k", "", "Range: bytes=0-99999999")) // more than the sockets hold
 	r.must(err)
 	defer resp.Body.Close()

@@ -50,6 +50,9 @@ func (o *object) get(in *s3.GetObjectInput, ifRange string) (*s3.GetObjectOutput
 	if err != nil {
 		return nil, err
 	}
+	if in.IfMatch != nil && mentions(*in.IfMatch, o.interim) { // a download in ranges sees one ETag
+		o.ETag = o.interim
+	}
 	out := s3.GetObjectOutput{
 		ETag: &o.ETag, LastModified: new(o.modified()), AcceptRanges: new("bytes"), Metadata: o.Metadata,
 		ContentType:     new(cmp.Or(o.Type, mime.TypeByExtension(path.Ext(*in.Key)), "binary/octet-stream")),
@@ -108,6 +111,9 @@ func (d *download) Read(p []byte) (int, error) {
 // evaluate judges the conditions of a read. versitygw knows no lists of ETags, and fails If-Unmodified-Since for an
 // object of that very second.
 func (o *object) evaluate(c backend.PreConditions) error {
+	if c.IfMatch != nil && o.awaits(*c.IfMatch) {
+		return errHashing
+	}
 	etag := backend.TrimEtag(&o.ETag)
 	if c.IfMatch != nil && o.matches(*c.IfMatch) {
 		c.IfMatch = etag

@@ -58,7 +58,10 @@ func (r rig) anotherServer(adjust ...func(*store)) *rig {
 	for _, change := range adjust {
 		change(s)
 	}
-	server, err := newServer(Config{Mount: r.state.Mount, Hosts: []string{"127.0.0.1"}, Log: slog.Default()}, s)
+	server, err := newServer(Config{
+		Mount: r.state.Mount, Log: slog.Default(),
+		Hosts: []string{"127.0.0.1", "s3.example", "west.s3.example"}, MachineNames: []string{"localhost"},
+	}, s)
 	r.must(err)
 	ctx, stop := context.WithCancel(context.Background())
 	l, err := Listen(ctx, "127.0.0.1:0")

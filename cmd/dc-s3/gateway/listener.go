@@ -102,7 +102,8 @@ func (c *batchedConn) Write(p []byte) (int, error) {
 
 // newTLSConfig renews its certificate during a handshake, so that an idle server does nothing.
 func newTLSConfig(state s3state.State, cfg Config) (*tls.Config, error) {
-	first, err := state.ServerCertificate(cfg.Hosts)
+	names := cfg.certifiedNames()
+	first, err := state.ServerCertificate(names)
 	if err != nil {
 		return nil, err
 	}
@@ -112,7 +113,7 @@ func newTLSConfig(state s3state.State, cfg Config) (*tls.Config, error) {
 	tried.Store(new(time.Now()))
 	return &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 		if last := tried.Load(); time.Since(*last) > certificateRefresh && tried.CompareAndSwap(last, new(time.Now())) {
-			if next, err := state.ServerCertificate(cfg.Hosts); err != nil {
+			if next, err := state.ServerCertificate(names); err != nil {
 				cfg.Log.Warn("keeping the previous certificate", "err", err)
 			} else {
 				current.Store(next)

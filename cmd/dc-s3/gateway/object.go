@@ -2,7 +2,6 @@ package gateway
 
 import (
 	"context"
-	"crypto/md5"
 	"fmt"
 	"io"
 	"maps"
@@ -12,7 +11,6 @@ import (
 	"github.com/valyala/fasthttp"
 	"github.com/versity/versitygw/backend"
 	"github.com/versity/versitygw/s3err"
-	"golang.org/x/sync/singleflight"
 	"golang.org/x/sys/unix"
 )
 
@@ -93,6 +91,10 @@ type object struct {
 	record
 	st unix.Stat_t
 	unfinished
+
+	// Only a large object whose stamp has changed has these; see largeETag.
+	interim    string // the ETag that it has had while its own was being verified
+	unverified string // its own ETag, during that time
 }
 
 func (o *object) modified() time.Time { return time.Unix(o.st.Mtim.Sec, 0).UTC() }
@@ -126,11 +128,16 @@ func (r *request) openStored(dir file, key string) (_ *object, err error) {
 
 // openObject opens an object with a record that fits its present content.
 func (r *request) openObject(dir file, key string) (*object, error) {
+	return r.openHashed(dir, key, r.store.hashedBytes)
+}
+
+// openHashed is openObject with the size up to which it waits for an MD5.
+func (r *request) openHashed(dir file, key string, upToBytes int64) (*object, error) {
 	o, err := r.openStored(dir, key)
 	if err != nil || isDir(o.st) {
 		return o, err
 	}
-	if err := r.refresh(o); err != nil {
+	if err := r.refresh(o, upToBytes); err != nil {
 		o.Close()
 		return nil, err
 	}
@@ -162,98 +169,6 @@ func (f file) unchanged(stamp string) bool {
 	}
 	now, err := f.stamp(st)
 	return err == nil && now == stamp
-}
-
-// refresh corrects the record of a file that was written through the mount.
-func (r *request) refresh(o *object) error {
-	stamp, err := o.stamp(o.st)
-	if err != nil || stamp == o.Stamp {
-		return err
-	}
-	var etag string
-	switch {
-	case o.st.Size <= rehashedBytes:
-		etag, err = o.hash()
-	case o.st.Size <= maxHashedBytes:
-		etag, err = r.hashOnce(o, stamp)
-	default:
-		etag = opaqueETag(o.st, stamp)
-	}
-	if etag != o.ETag {
-		o.Checksum, o.Upload = checksum{}, nil
-		// rclone and s3cmd would believe these rather than the ETag and the time.
-		for _, name := range []string{"md5chksum", "mtime", "s3cmd-attrs"} {
-			delete(o.Metadata, name)
-		}
-	}
-	o.digest = digest{etag, stamp}
-	return err
-}
-
-// opaqueETag has the form of a multipart object's, which no client takes for an MD5.
-func opaqueETag(st unix.Stat_t, stamp string) string {
-	return fmt.Sprintf(`"%x-1"`, md5.Sum(fmt.Appendln(nil, st.Ino, stamp)))
-}
-
-// hashOnce is hash with the result stored, and shared among the requests that wait for it. One that has waited too long
-// asks its client to try again, while the hashing goes on.
-func (r *request) hashOnce(o *object, stamp string) (string, error) {
-	if known, err := loadJSON[digest](o.file, digestXattr); err != nil || known.Stamp == stamp {
-		return known.ETag, err
-	}
-	// The hashing needs a descriptor of its own before this request can end and close o.
-	own := *o
-	var err error
-	if own.file, err = o.dup(); err != nil {
-		return "", err
-	}
-	shared := r.store.hashing.DoChan(fmt.Sprintln(o.st.Ino, stamp), func() (any, error) {
-		defer lockThread()()
-		etag, err := own.hash()
-		if err == nil && own.unchanged(stamp) {
-			// This thread has the server's ids, since the reader may not be allowed to write. If it fails, the next
-			// request hashes again.
-			_ = storeJSON(own.file, digestXattr, digest{etag, stamp})
-		}
-		return etag, err
-	})
-	hashed := make(chan singleflight.Result, 1)
-	go func() {
-		defer own.Close()
-		hashed <- <-shared
-	}()
-	select {
-	case result := <-hashed:
-		return result.Val.(string), result.Err
-	case <-time.After(r.store.hashTimeout):
-		return "", errHashing
-	}
-}
-
-// hash computes the ETag. A multipart object keeps its own if it was only touched, copied or compacted.
-func (o *object) hash() (string, error) {
-	if ends := o.upload().Parts; len(ends) > 0 && ends[len(ends)-1] == o.st.Size {
-		sums, start := md5.New(), int64(0)
-		for _, end := range ends {
-			sum, err := o.md5(start, end-start)
-			if err != nil {
-				return "", err
-			}
-			sums.Write(sum)
-			start = max(start, end)
-		}
-		if fmt.Sprintf(`"%x-%d"`, sums.Sum(nil), len(ends)) == o.ETag {
-			return o.ETag, nil
-		}
-	}
-	sum, err := o.md5(0, o.st.Size)
-	return fmt.Sprintf(`"%x"`, sum), err
-}
-
-func (o *object) md5(offset, length int64) ([]byte, error) {
-	h := md5.New()
-	_, err := o.section(offset, length).WriteTo(h)
-	return h.Sum(nil), err
 }
 
 // A section is a range of a file. Closing it closes the file.

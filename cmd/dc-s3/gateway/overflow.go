@@ -80,12 +80,12 @@ func (r *request) storeInOverflow(u *upload, part *object, name string) error {
 }
 
 func (r *request) openPart(u *upload, number int) (*object, error) {
-	part, err := r.openObject(u.dir, strconv.Itoa(number))
+	part, err := r.openHashed(u.dir, strconv.Itoa(number), maxPutBytes)
 	if !errors.Is(err, errNoSuchKey) {
 		return part, err
 	}
 	err = r.inOverflow(u, func(dir file) (err error) {
-		part, err = r.openObject(dir, strconv.Itoa(number))
+		part, err = r.openHashed(dir, strconv.Itoa(number), maxPutBytes)
 		return err
 	})
 	if part == nil && err == nil {

@@ -199,6 +199,8 @@ func conditionOf(match, noneMatch string) condition {
 		switch {
 		case match != "" && o == nil:
 			return errNoSuchKey
+		case o != nil && o.awaits(match+","+noneMatch):
+			return errHashing
 		case match != "" && !o.matches(match):
 			return s3err.GetPreconditionFailedErr(s3err.ConditionIfMatch)
 		case noneMatch != "" && o != nil && o.matches(weak(noneMatch)):
@@ -217,7 +219,7 @@ func (o *object) matches(etags string) bool {
 			return true
 		}
 	}
-	return false
+	return o.interim != "" && !strings.Contains(etags, "W/") && mentions(etags, o.interim)
 }
 
 func (r *request) check(when condition, dir file, key string) error {

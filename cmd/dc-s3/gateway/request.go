@@ -33,6 +33,7 @@ type store struct {
 	accounts *accounts
 	locks    [lockFiles]chan struct{} // each holds a token while a request has or awaits that lock
 	hashing  singleflight.Group
+	verifier verifier
 	listings listingCache
 	records  recordCache
 	creates  createFiles
@@ -41,6 +42,7 @@ type store struct {
 	replacing                  atomic.Bool  // the last small object had a key that existed
 	noTmpfile                  atomic.Bool
 	progressEvery, hashTimeout time.Duration
+	hashedBytes                int64
 }
 
 func newStore(state s3state.State, log *slog.Logger) *store {
@@ -48,7 +50,8 @@ func newStore(state s3state.State, log *slog.Logger) *store {
 		state: state, log: log, self: s3state.User{UID: os.Geteuid(), GID: os.Getegid()},
 		accounts: &accounts{state: state, log: log, shutOut: func() {}, recent: map[string]account{}},
 
-		progressEvery: progressEvery, hashTimeout: hashTimeout,
+		progressEvery: progressEvery, hashTimeout: hashTimeout, hashedBytes: hashedBytes,
+		verifier: verifier{running: make(chan struct{}, verifiedAtOnce), pending: map[uint64]bool{}},
 	}
 	for i := range s.locks {
 		s.locks[i] = make(chan struct{}, 1)

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/tls"
@@ -33,10 +34,14 @@ const (
 type Config struct {
 	Mount string
 	NoTLS bool
-	Hosts []string // the names and addresses in its certificate
+	Hosts []string // its own names and addresses; BUCKET.NAME is always that bucket
 	Log   *slog.Logger
 	// ShutOut, if set, is called when the process may no longer open its own files, as on a new mount.
 	ShutOut func()
+	// MachineNames are in the certificate too. A name below one of them may be a bucket's, or a proxy's.
+	MachineNames []string
+	// MD5UpToBytes is the size up to which a file that was written through the mount is hashed. Default: 32 MiB.
+	MD5UpToBytes int64
 }
 
 // A Server is the endpoint on one node. It keeps no state of its own.
@@ -44,6 +49,8 @@ type Server struct {
 	store *store
 	app   *fiber.App
 	tls   *tls.Config // nil for plain HTTP
+
+	names, machineNames hostNames
 
 	limiter fiber.Handler           // of the requests of all regions
 	usual   fasthttp.RequestHandler // for the default region
@@ -60,7 +67,9 @@ func newServer(cfg Config, s *store) (*Server, error) {
 	if cfg.ShutOut != nil {
 		s.accounts.shutOut = cfg.ShutOut
 	}
+	s.hashedBytes = cmp.Or(cfg.MD5UpToBytes, s.hashedBytes)
 	server := &Server{
+		names: newHostNames(cfg.Hosts), machineNames: newHostNames(cfg.MachineNames),
 		store: s, limiter: middlewares.RateLimiter(maxRequests, nil, nil),
 		regions: map[string]fasthttp.RequestHandler{},
 	}
@@ -82,7 +91,7 @@ func (s *Server) newApp(region string) (*fiber.App, error) {
 	unusedRoot := middlewares.RootUserConfig{Access: rand.Text(), Secret: rand.Text()}
 	api, err := s3api.New(s.store, unusedRoot, region, s.store.accounts, nil, nil, nil, nil,
 		s3api.WithQuiet(), s3api.WithKeepAlive(), s3api.WithConcurrencyLimiter(maxConnections, maxRequests),
-		s3api.WithMiddleware("/", s.limiter), s3api.WithMiddleware("/", aroundRequest))
+		s3api.WithMiddleware("/", s.limiter), s3api.WithMiddleware("/", s.aroundRequest))
 	if err != nil {
 		return nil, err
 	}
@@ -117,19 +126,29 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 }
 
 // aroundRequest refuses what versitygw would wrongly accept, and leaves the connection ready for the next request.
-func aroundRequest(c fiber.Ctx) error {
+func (s *Server) aroundRequest(c fiber.Ctx) error {
 	if stream := c.Request().BodyStream(); stream != nil {
 		body := &requestBody{stream: stream}
 		utils.ContextKeyBodyReader.Set(c, body)
 		defer body.drain(c.RequestCtx())
 	}
-	if refusal := admit(c.RequestCtx()); refusal != nil {
+	bucket, refusal := s.hostBucket(c.Request())
+	if bucket != "" {
+		moveToPath(c, bucket)
+	}
+	if refusal == nil {
+		refusal = admit(c.RequestCtx())
+	}
+	if refusal != nil {
 		c.Response().Header.SetContentType(fiber.MIMEApplicationXML)
 		return c.Status(refusal.StatusCode()).Send(refusal.XMLBody(utils.EnsureRequestIDs(c)))
 	}
 	defer endProgress(c.RequestCtx())
 	err := c.Next()
 	addPartsCount(c.RequestCtx())
+	if bucket != "" && c.RequestCtx().IsPost() {
+		correctLocation(c, bucket)
+	}
 	if c.Response().StatusCode() == http.StatusServiceUnavailable {
 		c.Response().SetConnectionClose() // the retry may then reach another node
 	}

@@ -178,7 +178,7 @@ func (s *store) CompleteMultipartUpload(
 	ctx context.Context, in *s3.CompleteMultipartUploadInput,
 ) (out s3response.CompleteMultipartUploadResult, version string, _ error) {
 	o, err := answer(ctx, s, *in.Bucket, func(r *request) (*object, error) {
-		r.reportProgress()
+		r.reportProgress(time.Now())
 		var o *object
 		u, err := r.openUpload(*in.Key, *in.UploadId)
 		if err == nil {

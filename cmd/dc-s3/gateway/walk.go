@@ -27,8 +27,9 @@ type page struct {
 	prefixes  []types.CommonPrefix
 	truncated bool
 
-	r     *request
-	began time.Time
+	r        *request
+	began    time.Time
+	progress *progress // from the first entry on
 }
 
 func (p *page) count() int { return len(p.objects) + len(p.prefixes) }
@@ -40,7 +41,11 @@ func (p *page) fill(r *request) error {
 	if _, _, err := splitKey(path); path != "" && err != nil || p.limit == 0 {
 		return nil
 	}
-	return p.walk(r.bucket, path, path)
+	err := p.walk(r.bucket, path, path)
+	if err != nil && p.progress != nil && p.progress.end() { // the status has been sent, so the next page must fail
+		p.truncated, err = true, nil
+	}
+	return err
 }
 
 // walk lists a directory, whose key is path. One that the user may not read fails the listing: a client that
@@ -123,6 +128,9 @@ func (p *page) add(dir file, name, key string) (err error) {
 	} else {
 		described.Key = p.r.encode(key)
 		p.objects = append(p.objects, described)
+	}
+	if p.progress == nil {
+		p.progress = p.r.reportProgress(p.began)
 	}
 	return nil
 }
