@@ -140,11 +140,15 @@ func (c *Client) Clock() int64 { return c.cfg.Now().UnixMilli() }
 func (c *Client) Mutate(ctx context.Context, g dc.GroupID, call Call) error {
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
-	seq, err := c.window.begin(ctx)
+	w, apart := ctx.Value(windowKey{}).(*window)
+	if !apart {
+		w = c.window
+	}
+	seq, err := w.begin(ctx)
 	if err != nil {
 		return err
 	}
-	defer c.window.end(seq)
+	defer w.end(seq)
 	h := c.header(ctx, g)
 	if f := dc.FenceOf(ctx); !f.IsZero() {
 		if err := c.cfg.Fences(); err != nil {
@@ -152,8 +156,8 @@ func (c *Client) Mutate(ctx context.Context, g dc.GroupID, call Call) error {
 		}
 		h.Fence = rpc.FenceHeader(f)
 	}
-	h.Client, h.Seq, h.Done, h.IssuedMs = c.window.client, seq, c.window.done(), c.Clock()
-	if ctx.Value(ownKeysKey{}) == nil {
+	h.Client, h.Seq, h.Done, h.IssuedMs = w.client, seq, w.done(), c.Clock()
+	if ctx.Value(ownKeysKey{}) == nil && !apart { // short leases go by the numbers of the usual window
 		c.shortLeases.GiveUpGroup(h.Seq, g)
 	}
 	err = c.onLeader(ctx, g, h, call)

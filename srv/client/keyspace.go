@@ -19,11 +19,12 @@ type KeySpace struct {
 	dir  string
 
 	reads, writes convoys[*command.KeyCall, command.KeyOutcome]
+	lasting       *window // of TxnThroughOutage
 }
 
 // KeySpace returns the key space at dir, a path relative to /dc/lock. It sends nothing yet.
 func (l *Lock) KeySpace(dir string) *KeySpace {
-	k := &KeySpace{lock: l, dir: dir}
+	k := &KeySpace{lock: l, dir: dir, lasting: newWindow(randomID(), dc.MaxInFlightPerClient)}
 	k.reads.send, k.writes.send, k.writes.changes = k.sender(false), k.sender(true), true
 	return k
 }
@@ -76,6 +77,13 @@ func (k *KeySpace) Txn(ctx context.Context, r *command.KeyTxnRequest) (*command.
 	return o.GetResponse().GetResponseTxn(), err
 }
 
+// TxnThroughOutage is [KeySpace.Txn] for a caller that must learn the outcome. It tries for up to dc.DedupeWindow.
+func (k *KeySpace) TxnThroughOutage(ctx context.Context, r *command.KeyTxnRequest) (*command.KeyTxnResponse, error) {
+	ctx, cancel := context.WithTimeout(context.WithValue(ctx, windowKey{}, k.lasting), dc.DedupeWindow)
+	defer cancel()
+	return k.Txn(ctx, r)
+}
+
 // Compact raises the floor of the key space to a revision, and returns the present revision. The history of /dc/lock
 // stays as it is.
 func (k *KeySpace) Compact(ctx context.Context, revision int64) (int64, error) {
@@ -110,7 +118,7 @@ func (k *KeySpace) call(ctx context.Context, c *command.KeyCall) (*command.KeyOu
 	}
 	var o *command.KeyOutcome
 	switch {
-	case size > convoyPutBytes || !writes && c.Scans() || !dc.FenceOf(ctx).IsZero():
+	case size > convoyPutBytes || !writes && c.Scans() || !dc.FenceOf(ctx).IsZero() || ctx.Value(windowKey{}) != nil:
 		o, err = alone()
 	case writes:
 		o, err = k.writes.ask(ctx, k.lock.c, with, c, size, alone)

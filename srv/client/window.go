@@ -21,6 +21,9 @@ type window struct {
 	moved chan struct{}   // closed and replaced when low grows
 }
 
+// windowKey gives a context's mutations another window than the client's, so that they hold up no others.
+type windowKey struct{}
+
 func newWindow(client, size uint64) *window {
 	return &window{client: client, size: size, next: 1, low: 1, open: map[uint64]bool{}, moved: make(chan struct{})}
 }

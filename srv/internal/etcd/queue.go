@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"sync/atomic"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -13,7 +12,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"missingos/srv/dc"
 	"missingos/srv/internal/etcd/queuepb"
 	"missingos/storage/command"
 )
@@ -33,90 +31,15 @@ func oldestOf(name []byte) *command.KeyRangeRequest {
 	}
 }
 
-// take returns when the entry has its turn, with a revision at which it had. If it fails, it leaves the queue, unless
-// an earlier call with the same lease may have got the turn.
-func (q queues) take(ctx context.Context, e *queuepb.Entry) (*queuepb.Place, int64, error) {
-	p, isNew, err := q.enter(ctx, e)
-	if err != nil {
-		return nil, 0, err
-	}
-	var revision int64
-	var waited atomic.Bool
-	err = q.run(ctx, func(ctx context.Context) (err error) {
-		revision, err = q.awaitTurn(ctx, p, &waited)
-		return err
-	})
-	if err == nil {
-		return p, revision, nil
-	}
-	if isNew || waited.Load() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), dc.OpTimeout)
-		defer cancel()
-		_, _ = q.leave(ctx, p) // or else the key goes with its lease
-	}
-	return nil, 0, err
-}
-
-// enter gives an entry's key its value. It is not cancelled, since the caller must learn whether there is a key.
-func (q queues) enter(ctx context.Context, e *queuepb.Entry) (p *queuepb.Place, isNew bool, _ error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), dc.OpTimeout)
-	defer cancel()
-	p = &queuepb.Place{Name: e.Name, Lease: e.Lease}
-	if p.Lease == 0 {
-		granted, err := q.s.cfg.Keys.Grant(ctx, 0, defaultLeaseSeconds)
-		if err != nil {
-			return nil, false, err
-		}
-		p.Lease = granted.Id
-	}
-	p.Key = fmt.Appendf(nil, "%s/%x", e.Name, p.Lease)
-	get := &command.KeyRequestOp{RequestRange: &command.KeyRangeRequest{Key: p.Key, KeysOnly: true}}
-	out, err := q.s.cfg.Keys.Txn(ctx, &command.KeyTxnRequest{
-		Compare: []*command.KeyCompare{{Key: p.Key, Target: command.KeyCompare_TARGET_VALUE, Value: e.Value}},
-		Success: []*command.KeyRequestOp{get},
-		Failure: []*command.KeyRequestOp{get, putAt(p, e.Value)},
-	})
-	if err != nil {
-		return nil, false, err
-	}
-	p.Rev = out.Revision
-	before := out.Responses[0].ResponseRange.Kvs
-	if len(before) > 0 {
-		p.Rev = before[0].CreateRevision
-	}
-	return p, len(before) == 0, nil
-}
-
 func putAt(p *queuepb.Place, value []byte) *command.KeyRequestOp {
 	return &command.KeyRequestOp{RequestPut: &command.KeyPutRequest{Key: p.GetKey(), Value: value, Lease: p.GetLease()}}
 }
 
-// awaitTurn watches only the key before p and p's own, so a release wakes one waiter.
-func (q queues) awaitTurn(ctx context.Context, p *queuepb.Place, waited *atomic.Bool) (revision int64, _ error) {
-	previous := oldestOf(p.Name)
-	previous.SortOrder, previous.MaxCreateRevision = command.KeyRangeRequest_SORT_ORDER_DESCEND, p.Rev-1
-	previous.KeysOnly = true
-	for {
-		out, err := persist(ctx, func() (*command.KeyTxnResponse, error) {
-			return q.whileQueued(ctx, p, &command.KeyRequestOp{RequestRange: previous})
-		})
-		if err != nil {
-			return 0, err
-		} else if !out.Succeeded {
-			return 0, errExpired
-		}
-		ahead := out.Responses[0].ResponseRange.Kvs
-		if len(ahead) == 0 {
-			return out.Revision, nil
-		}
-		waited.Store(true)
-		err = q.follow(ctx, func(*mvccpb.Event) error { return errLookAgain },
-			&etcdserverpb.WatchCreateRequest{Key: ahead[0].Key, StartRevision: out.Revision + 1},
-			&etcdserverpb.WatchCreateRequest{Key: p.Key, StartRevision: out.Revision + 1})
-		if err != nil {
-			return 0, err
-		}
-	}
+// awaitChange returns when one of two keys has changed after a revision.
+func (q queues) awaitChange(ctx context.Context, after int64, a, b []byte) error {
+	return q.follow(ctx, func(*mvccpb.Event) error { return errLookAgain },
+		&etcdserverpb.WatchCreateRequest{Key: a, StartRevision: after + 1},
+		&etcdserverpb.WatchCreateRequest{Key: b, StartRevision: after + 1})
 }
 
 func (q queues) leave(ctx context.Context, p *queuepb.Place) (*command.KeyTxnResponse, error) {
@@ -124,9 +47,9 @@ func (q queues) leave(ctx context.Context, p *queuepb.Place) (*command.KeyTxnRes
 	return q.whileQueued(ctx, p, &command.KeyRequestOp{RequestDeleteRange: remove})
 }
 
-// whileQueued runs op on condition that the key of p has not been deleted.
+// whileQueued runs ops on condition that the key of p has not been deleted.
 func (q queues) whileQueued(
-	ctx context.Context, p *queuepb.Place, op *command.KeyRequestOp,
+	ctx context.Context, p *queuepb.Place, ops ...*command.KeyRequestOp,
 ) (*command.KeyTxnResponse, error) {
 	if p == nil {
 		return nil, errNoPlace
@@ -135,7 +58,7 @@ func (q queues) whileQueued(
 	}
 	return q.s.cfg.Keys.Txn(ctx, &command.KeyTxnRequest{
 		Compare: []*command.KeyCompare{{Key: p.Key, Target: command.KeyCompare_TARGET_CREATE, CreateRevision: p.Rev}},
-		Success: []*command.KeyRequestOp{op},
+		Success: ops,
 	})
 }
 

@@ -30,6 +30,7 @@ type Config struct {
 	Cluster string
 	Log     *slog.Logger
 	Keys    *client.KeySpace
+	Formats dc.Formats
 
 	// Login returns the caller with that certificate, or for nil the anonymous one. A refusal is dc.Denied.
 	Login func(context.Context, *x509.Certificate) (Caller, error)
@@ -57,7 +58,8 @@ type Server struct {
 
 	calls, memory, responses *admit.Pool
 
-	listeners atomic.Int32 // the calls of Serve that have not been told to end
+	listeners atomic.Int32   // the calls of Serve that have not been told to end
+	cleanups  sync.WaitGroup // see cleanUp
 }
 
 // New makes a server, which costs nothing until it serves.
@@ -81,6 +83,7 @@ func New(cfg Config) *Server {
 
 // Serve handles the connections of l until ctx ends. It closes l and them, and waits for their calls.
 func (s *Server) Serve(ctx context.Context, l net.Listener) {
+	defer s.cleanups.Wait()
 	var running sync.WaitGroup
 	defer running.Wait()
 	s.listeners.Add(1)

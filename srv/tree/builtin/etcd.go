@@ -24,7 +24,7 @@ func (b *set) etcdTree() tree.Tree {
 			return keys.Prepare(dc.WithPrincipal(ctx, dc.System(env.Node)))
 		}
 		server := etcd.New(etcd.Config{
-			Node: env.Node, Cluster: env.Cluster, Log: env.Log, Keys: keys,
+			Node: env.Node, Cluster: env.Cluster, Log: env.Log, Keys: keys, Formats: env.Gates(),
 			Login: func(ctx context.Context, c *x509.Certificate) (etcd.Caller, error) {
 				if c == nil {
 					return principalOf(front.Anonymous(ctx))
