@@ -198,8 +198,8 @@ func (t *Topics) AwaitGrowth(ctx context.Context, d Descriptor, partitions map[u
 	})
 }
 
-// DeleteBefore removes the messages of a partition before an offset; dc.Range if that is beyond its end. The file `log`
-// loses only whole batches. It needs the format of 0.14.
+// DeleteBefore removes the messages of a partition before an offset; dc.Range if that is beyond its end.
+// It needs the format of 0.14.
 func (t *Topics) DeleteBefore(ctx context.Context, d Descriptor, partition uint32, offset uint64) error {
 	if err := t.c.cfg.Formats.Check(dc.Format014); err != nil {
 		return err

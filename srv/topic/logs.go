@@ -42,9 +42,15 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.TopicStatRequest) (*dcpb.Top
 		}
 		for _, n := range topic.Local(st.Settings, dc.GroupID(r.Header.Group)) {
 			p := topic.ReadPartition(rd, r.Topic, n)
+			gone, goneBytes, err := deleted(rd, p)
+			if err != nil {
+				return err
+			}
 			out.Partitions = append(out.Partitions, &dcpb.TopicPartition{
-				Partition: n, FirstOffset: p.First, NextOffset: p.Next(), FirstByte: p.FirstByte(), NextByte: p.Head.Next.Byte,
-				Messages: p.Messages(), Delayed: p.Delayed, StoredBytes: p.StoredBytes(), LastMs: p.Head.Next.TimeMs, Compactions: p.Compactions,
+				Partition: n, FirstOffset: p.First, NextOffset: p.Next(),
+				FirstByte: p.FirstByte() + goneBytes, NextByte: p.Head.Next.Byte, Messages: p.Messages() - gone,
+				Delayed: p.Delayed, StoredBytes: p.StoredBytes(), LastMs: p.Head.Next.TimeMs,
+				Compactions: p.Compactions,
 			})
 		}
 		return nil
@@ -115,7 +121,13 @@ func walk(rd storage.Reader, r *dcpb.TopicFetchRequest, fn func(*topic.Record)) 
 		return 0, err
 	}
 	left, records := int(min(r.AboutBytes, fetchBytes)), 0
-	for rec := range p.Records(rd, start) {
+	for rec := range p.Records(rd, func(m topic.Mark) bool { return start(m) || m.Offset <= p.First }) {
+		if rec, err = restOf(rec, p.First); err != nil {
+			return 0, err
+		}
+		if from, byByte := r.From.(*dcpb.TopicFetchRequest_Byte); byByte && records == 0 && from.Byte < rec.At.Byte {
+			return 0, errRemoved
+		}
 		fn(rec)
 		records++
 		if left -= max(len(rec.Batch), int(rec.LogBytes)); left <= 0 || records == fetchRecords {
@@ -124,6 +136,10 @@ func walk(rd storage.Reader, r *dcpb.TopicFetchRequest, fn func(*topic.Record)) 
 	}
 	return max(p.Next(), r.GetOffset()), nil
 }
+
+var errRemoved = dc.Errorf(dc.Stale, "", "",
+	"this part of the log was removed by the topic's retention since it was opened; open it again, or "+
+		"read p/*/log or .dc/fetch, which start each partition at its oldest remaining message")
 
 // startOf refuses to read on where something is gone: the reader would miss it without knowing.
 func startOf(p *topic.Partition, r *dcpb.TopicFetchRequest) (topic.Start, error) {
@@ -135,9 +151,7 @@ func startOf(p *topic.Partition, r *dcpb.TopicFetchRequest) (topic.Start, error)
 			return nil, dc.Errorf(dc.Stale, "", "", "this part of the log was compacted since it was opened; open it again")
 		}
 		if from.Byte < p.FirstByte() {
-			return nil, dc.Errorf(dc.Stale, "", "",
-				"this part of the log was removed by the topic's retention since it was opened; open it again, or "+
-					"read p/*/log or .dc/fetch, which start each partition at its oldest remaining message")
+			return nil, errRemoved
 		}
 		return topic.AtByte(from.Byte), nil
 	}

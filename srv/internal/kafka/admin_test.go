@@ -12,6 +12,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/message"
 )
 
 // change applies one operation to each NAME=VALUE.
@@ -137,10 +138,10 @@ func TestDeletedRecordsAgreeWithAModel(t *testing.T) {
 			}
 			p.want(p.get(ample, dc.MiB, first), fmt.Sprintf("%s%d/%d", &kept, next, next))
 			p.want(p.get(ample, dc.MiB, first-1), "OFFSET_OUT_OF_RANGE")
-			rest, ok := strings.CutSuffix(strings.ReplaceAll(p.log(), "\n", " "), kept.String())
-			if !ok || strings.Count(rest, " ") > 3 {
+			if strings.ReplaceAll(p.log(), "\n", " ") != kept.String() {
 				p.t.Fatalf("from %d to %d, the log is %q", first, next, p.log())
 			}
+			p.want(p.oldest(), fmt.Sprint(&kept, next-first))
 			byTime := p.listOffsets(p.t.Context(), &kmsg.ListOffsetsRequest{Topics: []kmsg.ListOffsetsRequestTopic{
 				{Topic: "t", Partitions: make([]kmsg.ListOffsetsRequestTopicPartition, 1)},
 			}}).(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0]
@@ -153,4 +154,19 @@ func TestDeletedRecordsAgreeWithAModel(t *testing.T) {
 		p.world.Release013.Store(true)
 		p.want(p.deleteTo(-1), "UNSUPPORTED_VERSION")
 	})
+}
+
+// oldest reads partition 0 as a reader does that names no offset, and appends the count of its status.
+func (p *partitioned) oldest() (text string) {
+	_, err := p.cfg.Topics.Fetch(p.t.Context(), p.d, &client.TopicCursor{},
+		func(messages []message.Message, _ message.Framing) error {
+			for _, m := range messages {
+				text += fmt.Sprint(m.Offset, " ")
+			}
+			return nil
+		})
+	p.is(err, nil)
+	st, err := p.cfg.Topics.Stat(p.t.Context(), p.d)
+	p.is(err, nil)
+	return fmt.Sprint(text, " ", st.Partitions[0].Messages)
 }
