@@ -43,6 +43,44 @@ func (t *Topics) SaveMembers(ctx context.Context, c *command.TopicSaveMembers) e
 	return store.SaveMembers(ctx, g, c)
 }
 
+// Starting notes topics in which one of the caller's clients is choosing where to start, for some minutes. Without any
+// it returns those that are noted. It needs the format of 0.15.
+func (t *Topics) Starting(ctx context.Context, client uint64, add []string) ([]string, error) {
+	g, err := t.c.Group(coordinatingGroup)
+	if err != nil {
+		return nil, err
+	}
+	who, _ := dc.PrincipalOf(ctx)
+	r, err := topicCall(dc.WithPrincipal(ctx, dc.System(t.c.cfg.Node)), t.c.Query, g,
+		func(ctx context.Context, c dcpb.TopicsClient, h *dcpb.Header) (*dcpb.TopicStartingReply, error) {
+			return c.Starting(ctx, &dcpb.TopicStartingRequest{Header: h, Uid: who.UID, Client: client, Add: add})
+		})
+	return r.GetTopics(), err
+}
+
+// RecordStarts adds to the starts of a generation that [Topics.BeginGeneration] has begun, or lowers them. It needs the
+// format of 0.15.
+func (t *Topics) RecordStarts(
+	ctx context.Context, d Descriptor, group string, stamp *command.TopicStamp, membership uint64,
+	starts []*command.TopicOffset,
+) error {
+	return t.withLayout(ctx, d, func(l *layout) error {
+		return together(len(l.groups), func(i int) (err error) {
+			c := &command.TopicCommit{Name: group, SettingsVersion: l.set.Version, Stamp: stamp, Membership: membership}
+			for _, o := range starts {
+				if o.Partition < l.partitions() && l.groupOf(o.Partition) == l.groups[i] {
+					c.Starts = append(c.Starts, o)
+				}
+			}
+			if len(c.Starts) > 0 {
+				_, err = t.change(ctx, l.groups[i],
+					&command.TopicCommand{Topic: d.ID, Op: &command.TopicCommand_Commit{Commit: c}})
+			}
+			return err
+		})
+	})
+}
+
 // ExpiringGroups returns the groups of a topic that can expire, each with its time in Unix milliseconds.
 func (t *Topics) ExpiringGroups(ctx context.Context, d Descriptor) (map[string]uint64, error) {
 	r, err := topicCall(ctx, t.c.Query, d.Group,

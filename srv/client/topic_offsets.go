@@ -63,7 +63,8 @@ func (t *Topics) Offsets(ctx context.Context, d Descriptor, group string) ([]*co
 }
 
 // OffsetsOrStarts is [Topics.Offsets] for a group with members. For a partition without an offset it returns where the
-// members have started, if the partition was empty then and their coordinator had an earlier epoch.
+// members have started, if the partition was empty then and their coordinator had an earlier epoch, or if
+// [Topics.RecordStarts] has stored it.
 func (t *Topics) OffsetsOrStarts(
 	ctx context.Context, d Descriptor, group string, epoch uint64,
 ) ([]*command.TopicOffset, error) {

@@ -150,7 +150,9 @@ func (s *Service) Change(ctx context.Context, r *dcpb.TopicChangeRequest) (*comm
 			err = dc.Errorf(dc.Denied, "", "", "only daemons may take a topic out of the trash")
 		}
 	case *command.TopicCommand_Commit:
-		err = s.cfg.Formats.Check(dc.Format013)
+		if err = s.cfg.Formats.Check(dc.Format013); err == nil && len(op.Commit.GetStarts()) > 0 {
+			err = s.cfg.Formats.Check(dc.Format015)
+		}
 	case *command.TopicCommand_PutGroup:
 		err = checkGroupName(op.PutGroup.Name)
 	case *command.TopicCommand_ExpireGroup:

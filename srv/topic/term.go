@@ -37,6 +37,8 @@ type term struct {
 	ends    shortlease.Table // of partitions, by topic
 	quotas  sharedquota.Meter
 
+	starting starting
+
 	timers, garbage, tending bell
 	noDraftUntil             time.Time // of the goroutine that tends
 

@@ -80,7 +80,9 @@ func TestAdministration(t *testing.T) {
 			return slices.ContainsFunc(response.Topics, func(t kmsg.MetadataResponseTopic) bool { return *t.Topic == "mounted" })
 		}
 		before := listed()
-		deleted, err := (&kmsg.DeleteTopicsRequest{TopicNames: []string{"mounted"}}).RequestWith(soon(t), cl)
+		deleted, err := (&kmsg.DeleteTopicsRequest{
+			TopicNames: []string{"mounted"}, Topics: []kmsg.DeleteTopicsRequestTopic{{Topic: new("mounted")}},
+		}).RequestWith(soon(t), cl)
 		must(t, err)
 		must(t, kerr.ErrorForCode(deleted.Topics[0].ErrorCode))
 		if after := listed(); !before || after {

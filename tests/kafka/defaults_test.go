@@ -117,7 +117,6 @@ func (g *consumers) awaitAll(t *testing.T, sent []*kgo.Record) (summary string) 
 
 // Both clients begin at the end of a partition, and commit nothing before its first message. So after each fault some
 // partitions get their first message: those of "empty", and those of "quiet", which had one before the consumers began.
-// sarama does not read "quiet", because it forgets its positions whenever it loses its coordinator.
 func consumersMissNothing(t *testing.T, c *cluster, sarama string) {
 	const perFault, busyPartitions = 4, 6
 	faults := []string{"restart coordinator", "kill coordinator"}
@@ -144,7 +143,7 @@ func consumersMissNothing(t *testing.T, c *cluster, sarama string) {
 	must(t, cl.Flush(soon(t)))
 	groups := []*consumers{
 		startConsumers(t, "librdkafka", []string{"busy", "empty", "quiet"}, "kcat", "-uE", "-b", brokers, "-G", "rd"),
-		startConsumers(t, "sarama", []string{"busy", "empty"}, sarama, brokers, "consume", "sarama"),
+		startConsumers(t, "sarama", []string{"busy", "empty", "quiet"}, sarama, brokers, "consume", "sarama"),
 	}
 	for _, g := range groups {
 		g.awaitReady(t, busyPartitions+partitions*(len(g.topics)-1))

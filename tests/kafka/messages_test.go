@@ -155,9 +155,10 @@ func TestMessages(t *testing.T) {
 			for _, broker := range c.client(t).SeedBrokers() {
 				for _, offset := range []int64{0, 5} {
 					request := kmsg.NewPtrFetchRequest()
-					request.Topics = []kmsg.FetchRequestTopic{
-						{Topic: "times", Partitions: []kmsg.FetchRequestTopicPartition{{FetchOffset: offset}}},
-					}
+					request.Topics = []kmsg.FetchRequestTopic{{
+						Topic: "times", TopicID: topicID(t, c, "times"),
+						Partitions: []kmsg.FetchRequestTopicPartition{{FetchOffset: offset}},
+					}}
 					response, err := broker.RetriableRequest(soon(t), request)
 					must(t, err)
 					p := response.(*kmsg.FetchResponse).Topics[0].Partitions[0]
@@ -185,4 +186,11 @@ func TestMessages(t *testing.T) {
 			t.Errorf("only the owner may delete records and change configs: got %+v and %+v", deleted, altered)
 		}
 	})
+}
+
+func topicID(t *testing.T, c *cluster, name string) [16]byte {
+	request := &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: &name}}}
+	response, err := request.RequestWith(soon(t), c.client(t))
+	must(t, err)
+	return response.Topics[0].TopicID
 }

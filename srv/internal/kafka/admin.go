@@ -67,6 +67,7 @@ func (c *conn) createTopics(ctx context.Context, r *kmsg.CreateTopicsRequest) km
 		}
 		if err == nil {
 			describeCreated(&r.Topics[i], &response.Topics[i])
+			response.Topics[i].TopicID, _ = c.shownID(ctx, r.Topics[i].Topic) // one that was only validated has none
 		}
 	})
 	return response
@@ -155,13 +156,32 @@ func (c *conn) grow(ctx context.Context, t *kmsg.CreatePartitionsRequestTopic, v
 
 func (c *conn) deleteTopics(ctx context.Context, r *kmsg.DeleteTopicsRequest) kmsg.Response {
 	response := kmsg.NewPtrDeleteTopicsResponse()
-	response.Topics = make([]kmsg.DeleteTopicsResponseTopic, len(r.TopicNames))
-	forEach(len(r.TopicNames), func(i int) {
-		d, err := c.topic(ctx, r.TopicNames[i])
-		if err == nil {
-			err = c.cfg.Topics.Drop(ctx, d, false)
+	for _, name := range r.TopicNames { // before version 6
+		r.Topics = append(r.Topics, kmsg.DeleteTopicsRequestTopic{Topic: &name})
+	}
+	response.Topics = make([]kmsg.DeleteTopicsResponseTopic, len(r.Topics))
+	forEach(len(r.Topics), func(i int) {
+		t := r.Topics[i]
+		err := c.deleteTopic(ctx, t)
+		response.Topics[i] = kmsg.DeleteTopicsResponseTopic{
+			Topic: t.Topic, TopicID: t.TopicID, ErrorCode: code(err), ErrorMessage: errorMessage(err),
 		}
-		response.Topics[i] = kmsg.DeleteTopicsResponseTopic{Topic: &r.TopicNames[i], ErrorCode: code(err)}
 	})
 	return response
+}
+
+func (c *conn) deleteTopic(ctx context.Context, t kmsg.DeleteTopicsRequestTopic) (err error) {
+	var d client.Descriptor
+	switch {
+	case t.Topic == nil:
+		d, err = c.topicByID(ctx, t.TopicID)
+	case t.TopicID == topicID{}:
+		d, err = c.topic(ctx, *t.Topic)
+	default:
+		err = refuse(kerr.InvalidRequest, "give the name of a topic or its id, not both")
+	}
+	if err != nil {
+		return err
+	}
+	return c.cfg.Topics.Drop(ctx, d, false)
 }

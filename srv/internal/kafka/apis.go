@@ -35,9 +35,9 @@ func apis() map[kmsg.Key]api {
 
 		// Topics.
 		kmsg.Metadata:         {newest: 10, handle: handler((*conn).metadata)},
-		kmsg.CreateTopics:     {newest: 5, handle: handler((*conn).createTopics)},
+		kmsg.CreateTopics:     {newest: 7, handle: handler((*conn).createTopics)},
 		kmsg.CreatePartitions: {newest: 2, handle: handler((*conn).createPartitions)},
-		kmsg.DeleteTopics:     {newest: 4, handle: handler((*conn).deleteTopics)},
+		kmsg.DeleteTopics:     {newest: 6, handle: handler((*conn).deleteTopics)},
 		kmsg.DescribeConfigs:  {newest: 2, handle: handler((*conn).describeConfigs)},
 		kmsg.AlterConfigs:     {newest: 2, handle: handler((*conn).alterConfigs)},
 
@@ -46,18 +46,18 @@ func apis() map[kmsg.Key]api {
 		// Messages. Produce must stay below version 9: see countPartitions.
 		kmsg.Produce:        {newest: 8, handle: handler((*conn).produce), waits: produceWait},
 		kmsg.InitProducerID: {newest: 4, handle: handler((*conn).initProducerID)},
-		kmsg.Fetch:          {newest: 11, handle: handler((*conn).fetch), waits: dc.MaxKafkaFetchWait},
+		kmsg.Fetch:          {newest: fetchByID, handle: handler((*conn).fetch), waits: dc.MaxKafkaFetchWait},
 		kmsg.ListOffsets:    {newest: 5, handle: handler((*conn).listOffsets)},
 		kmsg.DeleteRecords:  {newest: 2, handle: handler((*conn).deleteRecords)},
 
 		// Consumer groups.
-		kmsg.FindCoordinator: {newest: 3, handle: handler((*conn).findCoordinator)},
+		kmsg.FindCoordinator: {newest: 4, handle: handler((*conn).findCoordinator)},
 		kmsg.JoinGroup:       {newest: 6, handle: handler((*conn).joinGroup), waits: dc.MaxKafkaRebalanceTimeout},
 		kmsg.SyncGroup:       {newest: 4, handle: handler((*conn).syncGroup), waits: dc.MaxKafkaRebalanceTimeout},
 		kmsg.Heartbeat:       {newest: 4, handle: handler((*conn).heartbeat)},
 		kmsg.LeaveGroup:      {newest: 4, handle: handler((*conn).leaveGroup)},
 		kmsg.OffsetCommit:    {newest: 8, handle: handler((*conn).offsetCommit)},
-		kmsg.OffsetFetch:     {newest: 7, handle: handler((*conn).offsetFetch)},
+		kmsg.OffsetFetch:     {newest: 8, handle: handler((*conn).offsetFetch)},
 		kmsg.ListGroups:      {newest: 4, handle: handler((*conn).listGroups)},
 		kmsg.DescribeGroups:  {newest: 5, handle: handler((*conn).describeGroups)},
 		kmsg.DeleteGroups:    {newest: 2, handle: handler((*conn).deleteGroups)},
@@ -65,15 +65,25 @@ func apis() map[kmsg.Key]api {
 	}
 }
 
-func (c *conn) apiVersions(context.Context, *kmsg.ApiVersionsRequest) kmsg.Response {
+// newestIn014 is advertised until an upgrade is finalized, because some clients ask only one broker.
+var newestIn014 = map[kmsg.Key]int16{
+	kmsg.Fetch: 11, kmsg.CreateTopics: 5, kmsg.DeleteTopics: 4, kmsg.FindCoordinator: 3, kmsg.OffsetFetch: 7,
+}
+
+func (c *conn) apiVersions(_ context.Context, r *kmsg.ApiVersionsRequest) kmsg.Response {
+	c.otherSoftware = r.ClientSoftwareName != "sarama"
 	return c.supported()
 }
 
 func (c *conn) supported() *kmsg.ApiVersionsResponse {
 	response := kmsg.NewPtrApiVersionsResponse()
 	for _, key := range slices.Sorted(maps.Keys(c.apis)) {
+		newest := c.apis[key].newest
+		if old, ok := newestIn014[key]; ok && !c.hasTopicIDs() {
+			newest = old
+		}
 		response.ApiKeys = append(response.ApiKeys,
-			kmsg.ApiVersionsResponseApiKey{ApiKey: key.Int16(), MaxVersion: c.apis[key].newest})
+			kmsg.ApiVersionsResponseApiKey{ApiKey: key.Int16(), MaxVersion: newest})
 	}
 	return response
 }

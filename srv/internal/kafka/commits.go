@@ -76,6 +76,49 @@ func (c *conn) commitTopic(
 }
 
 func (c *conn) offsetFetch(ctx context.Context, r *kmsg.OffsetFetchRequest) kmsg.Response {
+	if r.Version < 8 {
+		return c.offsetsOfGroup(ctx, r)
+	} else if c.tooManyGroups(len(r.Groups)) {
+		return nil
+	}
+	response := kmsg.NewPtrOffsetFetchResponse()
+	seen := map[string]bool{} // repeating a name must not multiply the response
+	for _, g := range r.Groups {
+		if seen[g.Group] {
+			continue
+		}
+		seen[g.Group] = true
+		one := &kmsg.OffsetFetchRequest{Version: r.Version, Group: g.Group}
+		if g.Topics != nil { // nil asks for all
+			one.Topics = []kmsg.OffsetFetchRequestTopic{}
+		}
+		for _, t := range g.Topics {
+			one.Topics = append(one.Topics, kmsg.OffsetFetchRequestTopic{Topic: t.Topic, Partitions: t.Partitions})
+		}
+		found := c.offsetsOfGroup(ctx, one)
+		answer := kmsg.OffsetFetchResponseGroup{Group: g.Group, ErrorCode: found.ErrorCode}
+		for _, t := range found.Topics {
+			topic := kmsg.OffsetFetchResponseGroupTopic{Topic: t.Topic}
+			for _, p := range t.Partitions {
+				topic.Partitions = append(topic.Partitions, kmsg.OffsetFetchResponseGroupTopicPartition(p))
+			}
+			answer.Topics = append(answer.Topics, topic)
+		}
+		response.Groups = append(response.Groups, answer)
+	}
+	return response
+}
+
+// offsetFetchCode is groupCode for OffsetFetch, where Java's consumer up to 3.8 and sarama give up after
+// COORDINATOR_NOT_AVAILABLE.
+func offsetFetchCode(err error) int16 {
+	if c := groupCode(err); c != kerr.CoordinatorNotAvailable.Code {
+		return c
+	}
+	return kerr.NotCoordinator.Code
+}
+
+func (c *conn) offsetsOfGroup(ctx context.Context, r *kmsg.OffsetFetchRequest) *kmsg.OffsetFetchResponse {
 	asked := map[string][]int32{} // each partition once, so that repeating one cannot multiply its metadata
 	for _, t := range r.Topics {
 		asked[t.Topic] = append(asked[t.Topic], t.Partitions...)
@@ -97,7 +140,7 @@ func (c *conn) offsetFetch(ctx context.Context, r *kmsg.OffsetFetchRequest) kmsg
 		found, err = c.offsetsIn(ctx, r.Group, slices.Collect(maps.Keys(asked)), co)
 	}
 	response := kmsg.NewPtrOffsetFetchResponse()
-	if response.ErrorCode = groupCode(err); err != nil && r.Version >= 2 {
+	if response.ErrorCode = offsetFetchCode(err); err != nil && r.Version >= 2 {
 		return response
 	}
 	for _, name := range slices.Sorted(maps.Keys(asked)) {
@@ -113,6 +156,9 @@ func (c *conn) offsetFetch(ctx context.Context, r *kmsg.OffsetFetchRequest) kmsg
 			t.Partitions = append(t.Partitions, p)
 		}
 		response.Topics = append(response.Topics, t)
+	}
+	if err == nil {
+		c.expectStarts(ctx, r.Group, response.Topics)
 	}
 	return response
 }

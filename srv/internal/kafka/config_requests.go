@@ -23,14 +23,17 @@ func (c *conn) describeConfigs(ctx context.Context, r *kmsg.DescribeConfigsReque
 	forEach(len(r.Resources), func(i int) {
 		asked, out := &r.Resources[i], &response.Resources[i]
 		out.ResourceType, out.ResourceName = asked.ResourceType, asked.ResourceName
-		if asked.ResourceType != kmsg.ConfigResourceTypeTopic { // a broker has none
-			return
+		var all []kmsg.DescribeConfigsResponseResourceConfig
+		switch {
+		case asked.ResourceType == kmsg.ConfigResourceTypeTopic:
+			st, err := c.stat(ctx, asked.ResourceName)
+			if out.ErrorCode, out.ErrorMessage = code(err), errorMessage(err); err == nil {
+				all = statedConfigs(st.Settings).describe()
+			}
+		case asked.ResourceType == kmsg.ConfigResourceTypeBroker && asked.ResourceName != "": // "" has only changes
+			all = describeBroker(asked.ResourceName)
 		}
-		st, err := c.stat(ctx, asked.ResourceName)
-		if out.ErrorCode, out.ErrorMessage = code(err), errorMessage(err); err != nil {
-			return
-		}
-		for _, config := range statedConfigs(st.Settings).describe() {
+		for _, config := range all {
 			if len(asked.ConfigNames) == 0 || slices.Contains(asked.ConfigNames, config.Name) {
 				out.Configs = append(out.Configs, config)
 			}
@@ -108,7 +111,7 @@ func (c *conn) alter(
 	ctx context.Context, kind kmsg.ConfigResourceType, name string, validateOnly bool, edit func(configs) error,
 ) error {
 	if kind != kmsg.ConfigResourceTypeTopic {
-		return refuse(kerr.InvalidRequest, "only topics have configs")
+		return refuse(kerr.InvalidRequest, "only the configs of topics can be changed")
 	}
 	d, err := c.topic(ctx, name)
 	if err == nil {

@@ -177,6 +177,40 @@ func (cs configs) describe() (described []kmsg.DescribeConfigsResponseResourceCo
 	return described
 }
 
+// brokerNames are the names that a broker has for the defaults of topics.
+var brokerNames = map[string]string{
+	"cleanup.policy": "log.cleanup.policy",
+	"retention.ms":   "log.retention.ms", "retention.bytes": "log.retention.bytes",
+	"segment.bytes": "log.segment.bytes", "max.message.bytes": "message.max.bytes",
+	"min.insync.replicas": "min.insync.replicas", "message.timestamp.type": "log.message.timestamp.type",
+	"delete.retention.ms":   "log.cleaner.delete.retention.ms",
+	"min.compaction.lag.ms": "log.cleaner.min.compaction.lag.ms",
+	"max.compaction.lag.ms": "log.cleaner.max.compaction.lag.ms",
+}
+
+// describeBroker returns the configs that every broker has, and that nobody can change.
+func describeBroker(id string) (described []kmsg.DescribeConfigsResponseResourceConfig) {
+	all := configs{
+		"broker.id": id, "node.id": id, "num.partitions": "1", "default.replication.factor": number(copies),
+		"auto.create.topics.enable": "true", "delete.topic.enable": "true",
+		"offsets.topic.replication.factor": number(copies),
+		"offsets.retention.minutes":        number(int64(dc.KafkaGroupRetention / time.Minute)),
+		"group.min.session.timeout.ms":     number(dc.MinKafkaSessionTimeout.Milliseconds()),
+		"group.max.session.timeout.ms":     number(dc.MaxKafkaSessionTimeout.Milliseconds()),
+	}
+	for _, config := range (configs{}).describe() {
+		if name := brokerNames[config.Name]; name != "" {
+			all[name] = *config.Value
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		described = append(described, kmsg.DescribeConfigsResponseResourceConfig{
+			Name: name, Value: new(all[name]), ReadOnly: true, IsDefault: true, Source: kmsg.ConfigSourceDefaultConfig,
+		})
+	}
+	return described
+}
+
 // configure replaces the configs of a topic.
 func (s *Server) configure(set *client.TopicSettings, wanted configs) error {
 	next, err := wanted.settings(set.Partitions)

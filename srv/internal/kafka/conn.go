@@ -37,6 +37,9 @@ type conn struct {
 
 	memory, fetchMemory admit.Share // the caller's, for requests and for responses to Fetch
 	coordinators        *coordinators
+
+	otherSoftware bool // it has sent ApiVersions, and not as sarama
+	newcomer      newcomer
 }
 
 // decodedPerByte is about how much memory kmsg takes for each byte of a request that consists of empty items.

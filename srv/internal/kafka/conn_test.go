@@ -192,6 +192,7 @@ func TestALargeRequestWaitsForMemoryAndMayArriveSlowly(t *testing.T) {
 func FuzzRequests(f *testing.F) {
 	f.Add(framed(&kmsg.ApiVersionsRequest{}, 3))
 	f.Add(framed(&kmsg.ProduceRequest{Topics: []kmsg.ProduceRequestTopic{{Topic: "t"}}}, 8))
+	f.Add(framed(&kmsg.FetchRequest{Topics: make([]kmsg.FetchRequestTopic, 1)}, fetchByID))
 	f.Fuzz(func(t *testing.T, requests []byte) {
 		w := dial(t.Context())
 		if err := w.login("\x00ada\x00secret"); err != nil {

@@ -116,13 +116,30 @@ func groupCode(err error) int16 {
 	return kerr.CoordinatorNotAvailable.Code // the outcome is unknown, and clients try again
 }
 
+// tooManyGroups ends the connection of a request whose response would be far larger than itself.
+func (c *conn) tooManyGroups(n int) bool {
+	if n > dc.MaxKafkaPartitions {
+		c.closing = refuse(kerr.InvalidRequest, "more than %d groups (MaxKafkaPartitions)", dc.MaxKafkaPartitions)
+	}
+	return n > dc.MaxKafkaPartitions
+}
+
 func (c *conn) findCoordinator(ctx context.Context, r *kmsg.FindCoordinatorRequest) kmsg.Response {
+	if c.tooManyGroups(len(r.CoordinatorKeys)) {
+		return nil
+	}
 	response := kmsg.NewPtrFindCoordinatorResponse()
 	b, err := c.coordinatingBroker(ctx, r.CoordinatorType)
 	if response.ErrorCode, response.ErrorMessage = code(err), errorMessage(err); err != nil {
 		response.NodeID, response.Port = -1, -1
 	} else {
 		response.NodeID, response.Host, response.Port = int32(b.Node), b.Host, int32(b.Port)
+	}
+	for _, key := range r.CoordinatorKeys { // from version 4 on
+		response.Coordinators = append(response.Coordinators, kmsg.FindCoordinatorResponseCoordinator{
+			Key: key, NodeID: response.NodeID, Host: response.Host, Port: response.Port,
+			ErrorCode: response.ErrorCode, ErrorMessage: response.ErrorMessage,
+		})
 	}
 	return response
 }

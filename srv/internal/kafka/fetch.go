@@ -21,6 +21,9 @@ const (
 	heldPerByte = 2
 	// pageMemory is the most that a read takes: the stored batches, one of them opened, and the result.
 	pageMemory = 4*dc.MiB + heldPerByte*pageBytes
+
+	// fetchByID is the version from which on Fetch has the ids of topics, and not their names.
+	fetchByID = 13
 )
 
 // A fetching is one request to fetch.
@@ -36,6 +39,8 @@ type fetching struct {
 
 // A source is one partition of a request.
 type source struct {
+	name     string
+	id       topicID // from version fetchByID on
 	topic    *readTopic
 	cursor   client.TopicCursor
 	maxBytes int
@@ -52,18 +57,26 @@ func (c *conn) fetch(ctx context.Context, r *kmsg.FetchRequest) kmsg.Response {
 	f := &fetching{
 		conn: c, topics: reading{}, version: r.Version, maxBytes: min(int(r.MaxBytes), dc.MaxKafkaFetchBytes),
 	}
-	for _, t := range r.Topics {
+	unknown := f.findNames(ctx, r.Topics)
+	for n, t := range r.Topics {
 		answers := make([]kmsg.FetchResponseTopicPartition, len(t.Partitions))
-		response.Topics = append(response.Topics, kmsg.FetchResponseTopic{Topic: t.Topic, Partitions: answers})
+		response.Topics = append(response.Topics,
+			kmsg.FetchResponseTopic{Topic: t.Topic, TopicID: t.TopicID, Partitions: answers})
 		for i, p := range t.Partitions {
 			answers[i] = kmsg.NewFetchResponseTopicPartition()
 			answers[i].Partition, answers[i].HighWatermark, answers[i].RecordBatches = p.Partition, -1, []byte{}
+			if unknown[n] != nil {
+				answers[i].ErrorCode, f.urgent = readCode(unknown[n]), true
+				continue
+			}
 			f.sources = append(f.sources, source{
+				name: t.Topic, id: t.TopicID,
 				topic: f.topics.add(t.Topic, p.Partition), maxBytes: int(p.PartitionMaxBytes), answer: &answers[i],
 				cursor: client.TopicCursor{Partition: uint32(p.Partition), Offset: uint64(p.FetchOffset), Exact: true},
 			})
 		}
 	}
+	f.recordStarts(ctx)
 	f.reuse(ctx)
 	defer f.remember()
 	wait := min(time.Duration(r.MaxWaitMillis)*time.Millisecond, dc.MaxKafkaFetchWait)
@@ -75,6 +88,32 @@ func (c *conn) fetch(ctx context.Context, r *kmsg.FetchRequest) kmsg.Response {
 		}
 	}
 	return response
+}
+
+// findNames gives the topics of a request their names if they have ids, and returns an error or nil for each.
+func (f *fetching) findNames(ctx context.Context, topics []kmsg.FetchRequestTopic) []error {
+	errs := make([]error, len(topics))
+	if f.version < fetchByID {
+		return errs
+	}
+	known := make(map[topicID]string, len(f.lastFetch))
+	for name, t := range f.lastFetch {
+		known[idOf(t.d)] = name
+	}
+	var missing []int
+	for i := range topics {
+		if topics[i].Topic = known[topics[i].TopicID]; topics[i].Topic == "" {
+			missing = append(missing, i)
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, boundsTimeout)
+	defer cancel()
+	forEach(len(missing), func(n int) {
+		t := &topics[missing[n]]
+		d, err := f.topicByID(ctx, t.TopicID)
+		t.Topic, errs[missing[n]] = d.Name, err
+	})
+	return errs
 }
 
 // read adds what the partitions have now to their answers.
@@ -97,6 +136,9 @@ func (f *fetching) readSource(ctx context.Context, s *source) (err error) {
 	b := s.topic.bounds[s.cursor.Partition]
 	if b.Err != nil {
 		return b.Err
+	}
+	if f.version >= fetchByID && idOf(s.topic.d) != s.id {
+		return kerr.UnknownTopicID
 	}
 	if s.cursor.Offset < b.First || s.cursor.Offset > b.Next { // a negative offset has become a large one
 		err = kerr.OffsetOutOfRange

@@ -2,6 +2,7 @@ package kafka
 
 import (
 	"context"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -26,6 +27,7 @@ func (c *conn) listOffsets(ctx context.Context, r *kmsg.ListOffsetsRequest) kmsg
 			topics.add(t.Topic, p.Partition)
 		}
 	}
+	diverted, to := c.diverted(ctx)
 	c.findBounds(ctx, topics)
 	response := kmsg.NewPtrListOffsetsResponse()
 	var running errgroup.Group
@@ -34,6 +36,14 @@ func (c *conn) listOffsets(ctx context.Context, r *kmsg.ListOffsetsRequest) kmsg
 		answers := make([]kmsg.ListOffsetsResponseTopicPartition, len(t.Partitions))
 		response.Topics = append(response.Topics, kmsg.ListOffsetsResponseTopic{Topic: t.Topic, Partitions: answers})
 		for i, p := range t.Partitions {
+			if b := topics[t.Topic].bounds[uint32(p.Partition)]; b.Err == nil && p.Timestamp == latestOffset {
+				if to != c.cfg.Node && slices.Contains(diverted, t.Topic) {
+					answers[i] = kmsg.NewListOffsetsResponseTopicPartition()
+					answers[i].Partition, answers[i].ErrorCode = p.Partition, kerr.NotLeaderForPartition.Code
+					continue
+				}
+				c.newcomer.toldEnd(t.Topic, p.Partition, b.Next)
+			}
 			running.Go(func() error {
 				offset, ms, err := c.findOffset(ctx, topics[t.Topic], uint32(p.Partition), p.Timestamp)
 				answers[i] = kmsg.ListOffsetsResponseTopicPartition{

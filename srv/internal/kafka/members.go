@@ -163,6 +163,10 @@ func (c *conn) sync(ctx context.Context, r *kmsg.SyncGroupRequest) ([]byte, erro
 	if err != nil {
 		return nil, err
 	}
+	c.newcomer = newcomer{
+		group: who.Group, topics: synced.Granted, stamp: co.stamp(synced.Serial), membership: synced.Membership,
+		starts: map[string]map[int32]*start{},
+	}
 	return synced.Assignment, nil
 }
 

@@ -71,12 +71,24 @@ func (c *conn) metadata(ctx context.Context, r *kmsg.MetadataRequest) kmsg.Respo
 			again = response.Topics[i].ErrorCode == kerr.LeaderNotAvailable.Code && retry.Sleep(electing, settingUp/10)
 		}
 	})
+	c.divert(ctx, response.Topics)
 	if all {
 		response.Topics = slices.DeleteFunc(response.Topics, func(t kmsg.MetadataResponseTopic) bool {
 			return t.ErrorCode != 0 && t.ErrorCode != kerr.LeaderNotAvailable.Code
 		})
 	}
 	return response
+}
+
+func (c *conn) divert(ctx context.Context, described []kmsg.MetadataResponseTopic) {
+	topics, to := c.diverted(ctx)
+	for _, t := range described {
+		if slices.Contains(topics, *t.Topic) {
+			for i := range t.Partitions {
+				t.Partitions[i].Leader = int32(to)
+			}
+		}
+	}
 }
 
 func (s *Server) listTopics(ctx context.Context) (names []string, _ error) {
@@ -104,6 +116,9 @@ func (c *conn) describeTopic(ctx context.Context, name string, create bool, brok
 		if err = c.create(ctx, name, client.TopicSettings{Partitions: 1}); err == nil || errors.Is(err, dc.Exists) {
 			st, err = c.stat(ctx, name)
 		}
+	}
+	if err == nil {
+		t.TopicID, err = c.shownID(ctx, name)
 	}
 	if t.ErrorCode = code(err); t.ErrorCode == kerr.RequestTimedOut.Code {
 		t.ErrorCode = kerr.LeaderNotAvailable.Code

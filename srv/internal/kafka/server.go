@@ -26,6 +26,8 @@ type Config struct {
 	Topics  *client.Topics
 	// Authorize judges a path below /dc by the policy.
 	Authorize func(p dc.Principal, verb dc.Verb, path string) error
+	// Describe finds a topic by its id; *client.Meta has it.
+	Describe func(ctx context.Context, kind string, id uint64) (name string, _ dc.Perm, home dc.GroupID, _ error)
 
 	// Login returns the caller with that password, and Anonymous the one who has given none. Both fail with dc.Denied.
 	Login     func(ctx context.Context, user, password string) (Caller, error)

@@ -13,7 +13,7 @@ func (b *set) kafkaTree() tree.Tree {
 		front := b.frontend("kafka", env)
 		server := kafka.New(kafka.Config{
 			Node: env.Node, Cluster: env.Cluster, Log: env.Log, Client: env.Client, Topics: b.topics,
-			Authorize: env.Authorize, Now: env.Now, Formats: env.Gates(),
+			Authorize: env.Authorize, Now: env.Now, Formats: env.Gates(), Describe: env.Meta.Describe,
 			Login: func(ctx context.Context, user, password string) (kafka.Caller, error) {
 				return principalOf(front.Password(ctx, user, password))
 			},

@@ -38,10 +38,18 @@ func (s *step) saveMembers(c *command.TopicSaveMembers) error {
 }
 
 // noteStarts records the ends of the empty partitions when a generation begins. A member without a commit starts there,
-// whether it wants the oldest message or the next one.
+// whether it wants the oldest message or the next one. It also records the starts that the coordinator has seen.
 func (s *step) noteStarts(g *command.TopicGroup, c *command.TopicCommit, local []uint32) {
 	if g.Membership != c.Membership {
 		g.Membership, g.Starts = c.Membership, nil
+	}
+	for _, seen := range c.Starts {
+		start := &command.TopicOffset{Partition: seen.Partition, Offset: seen.Offset}
+		same := func(o *command.TopicOffset) bool { return o.Partition == seen.Partition }
+		if at := slices.IndexFunc(g.Starts, same); at >= 0 {
+			start.Offset = min(start.Offset, g.Starts[at].Offset)
+		}
+		g.Starts = append(slices.DeleteFunc(g.Starts, same), start)
 	}
 	for _, n := range local {
 		if slices.ContainsFunc(g.Starts, func(o *command.TopicOffset) bool { return o.Partition == n }) {

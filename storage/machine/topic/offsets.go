@@ -73,7 +73,7 @@ func (s *step) commit(c *command.TopicCommit) error {
 		return dc.Errorf(dc.Stale, "", "", "the consumer group has a later generation or coordinator")
 	}
 	local := Local(st.Settings, dc.GroupID(s.group))
-	if err := cmp.Or(checkOffsets(c.Offsets, local), s.checkExpiry(g, c)); err != nil {
+	if err := cmp.Or(checkOffsets(c.Offsets, local), checkOffsets(c.Starts, local), s.checkExpiry(g, c)); err != nil {
 		return err
 	}
 	if c.Membership != 0 {
