@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"missingos/scheduler/driver"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
@@ -25,6 +24,7 @@ const (
 // copyOutput appends the task's lines to its job's log until it has ended. The task never waits for it: what is gone by the time is left out, and said so.
 func (t *task) copyOutput(ctx context.Context) {
 	p := t.process
+	t.resumeLog(ctx)
 	for ctx.Err() == nil {
 		select {
 		case <-p.Wrote():
@@ -66,16 +66,20 @@ func (t *task) copyLines(ctx context.Context, last bool) (some bool) {
 	patient, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(farewell/2, cancel) })()
+	recorded := t.intendAppend(ctx, len(lines), logged)
 	err := t.agent.appendToLog(patient, t.attempt.Job, lines)
+	if err != nil && ctx.Err() != nil && recorded {
+		return false // the next daemon finds out what has become of it
+	}
 	if t.gap = err != nil; t.gap {
 		t.agent.cfg.Log.Warn("lines of a task are missing from its job's log", "task", t.attempt.Name(), "err", err)
 	}
-	t.advance(func(p *driver.Progress) { p.Logged = logged })
+	t.finishAppend(logged)
 	return true
 }
 
 func (t *task) appendLines(lines []byte, stream int, off int64, last bool) (_ []byte, next int64) {
-	prefix, most := fmt.Appendf(nil, "%d| ", t.attempt.Task), len(lines)+logChunk
+	prefix, most := t.linePrefix(), len(lines)+logChunk
 	text, start, end, _ := t.process.Output(stream, off, logChunk)
 	if start > off {
 		off, start = start+(end-start)/2, off // not the oldest, which is the next to go

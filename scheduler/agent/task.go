@@ -42,7 +42,9 @@ type task struct {
 	slack  work.Amount
 	urgent bool // it calls for urgentBeat, or has not begun and may
 
-	gap bool // of copyOutput: its last append has failed
+	// Of copyOutput.
+	gap     bool      // its last append has failed
+	counted time.Time // when progress.Log.From was the end of the log
 
 	telling sync.Mutex // keeps reports of the running task in order
 	told    *running   // the last of them; nil if this daemon has made none

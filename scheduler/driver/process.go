@@ -2,6 +2,7 @@ package driver
 
 import (
 	"encoding/json"
+	"fmt"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -188,7 +189,19 @@ func (p *Process) bury() bool {
 type Progress struct {
 	Signal uint64                   // serial of the last that was sent
 	Logged [len(shim.Streams)]int64 // offsets up to which output is in the job's log
+	Log    LogProgress              `json:",omitzero"`
 }
+
+// LogProgress lets the next daemon tell from the job's log whether an append has happened.
+type LogProgress struct {
+	From, Bytes int64                    // from that offset on, the log has so many bytes of the task's lines
+	Adding      int64                    // the size of the append that is under way, or 0
+	UpTo        [len(shim.Streams)]int64 // Progress.Logged after it
+	Gap         bool                     // the log has yet to say that lines may be missing
+}
+
+// progressBytes is more than any Progress takes.
+const progressBytes = 320
 
 // Progress reads what SaveProgress has left.
 func (p *Process) Progress() (saved Progress) {
@@ -196,10 +209,11 @@ func (p *Process) Progress() (saved Progress) {
 	return saved
 }
 
-// SaveProgress does what it can. The numbers only grow, so the file is never cut.
+// SaveProgress does what it can. Each record has the same size, so the file is never cut.
 func (p *Process) SaveProgress(now Progress) {
 	if f, err := os.OpenFile(p.path(progressFile), os.O_WRONLY|os.O_CREATE, 0o600); err == nil {
-		_ = json.NewEncoder(f).Encode(now)
+		text, _ := json.Marshal(now)
+		_, _ = fmt.Fprintf(f, "%-*s\n", progressBytes, text)
 		f.Close()
 	}
 }

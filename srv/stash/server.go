@@ -91,6 +91,8 @@ func (s *Server) doOutput(
 	ctx context.Context, who dc.Principal, req *dcpb.StashRequest, job uint64, task string,
 ) (_ *dcpb.StashReply, err error) {
 	switch op := req.Op; {
+	case task == "" && op == dcpb.StashOp_STASH_OP_STAT && who.Daemon(): // the size of a log that it appends to
+		err = s.mayWrite(ctx, who.Node, job, task)
 	case op == dcpb.StashOp_STASH_OP_STAT, op == dcpb.StashOp_STASH_OP_READ:
 		err = s.mayRead(ctx, who, job)
 	case task == "" && op == dcpb.StashOp_STASH_OP_APPEND,

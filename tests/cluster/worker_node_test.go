@@ -230,6 +230,8 @@ func checkStash(t *testing.T, w *workerWorld) {
 		{"removing a job", w.daemon, do, at(removeOne, "%d", w.jobID), refused},
 		{"the output of another task", w.daemon, do, at(write, "%d/1.1.stdout", w.jobID), refused},
 		{"the log of another node's job", w.idle, do, at(appendTo, "%d/log", w.jobID), refused},
+		{"the size of that log", w.daemon, do, at(dcpb.StashOp_STASH_OP_STAT, "%d/log", w.jobID), succeeds},
+		{"its size for another node", w.idle, do, at(dcpb.StashOp_STASH_OP_STAT, "%d/log", w.jobID), refused},
 		{"reading as the daemon", w.daemon, do, at(read, "%d/log", w.jobID), refused},
 		{"reading as another user", bobs, do, at(read, "%d/log", w.jobID), refused},
 		{"reading as the owner", w.alice, do, at(read, "%d/log", w.jobID), succeeds},
