@@ -58,7 +58,13 @@ func (p *Process) openLocalVolumes(ctx context.Context) error {
 func (p *Process) prepareLocal(v *work.LocalVolume) (string, error) {
 	dir := p.driver.localPath(v)
 	if v.State == work.LocalVolume_NEW {
-		if err := errors.Join(os.MkdirAll(dir, 0o700), syncDirs(dir, filepath.Dir(dir), p.driver.cfg.Dir)); err != nil {
+		if err := os.MkdirAll(dir, 0o700); err != nil {
+			return "", err
+		}
+	}
+	labelLocal(dir, v)
+	if v.State == work.LocalVolume_NEW {
+		if err := syncDirs(dir, filepath.Dir(dir), p.driver.cfg.Dir); err != nil {
 			return "", err
 		}
 	}

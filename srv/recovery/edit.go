@@ -56,7 +56,10 @@ func (p *Plan) edit(ctx context.Context) error {
 			p.change(g, func(tx storage.Tx) { lock.Recover(tx, floor) })
 		case dc.KindJobs:
 			g.holds = []string{"/dc/jobs"}
-			p.change(g, func(tx storage.Tx) { job.Recover(tx, floor) })
+			p.change(g, func(tx storage.Tx) {
+				job.Recover(tx, floor)
+				p.recordVolumes(tx)
+			})
 		case dc.KindTopic:
 			g.holds = heldBy(g, topics)
 			p.change(g, func(tx storage.Tx) { topic.Recover(tx, id, all, floor) })

@@ -33,6 +33,12 @@ type Report struct {
 	Unnamed []string `json:"unnamed,omitempty"`
 	// Mode is "open" or "enforce" if the cluster has users or a policy, and the meta group may lose writes or is lost.
 	Mode string `json:"mode,omitempty"`
+	// Volumes are the local volumes whose lost records are made again.
+	Volumes []string `json:"volumes,omitempty"`
+	// OldVolumes are directories that get no record, because a later local volume has their name.
+	OldVolumes []string `json:"old_volumes,omitempty"`
+	// UnaskedWorkers may have local volumes whose records are lost.
+	UnaskedWorkers []string `json:"unasked_workers,omitempty"`
 }
 
 // A Node is a survivor or a lost node.
@@ -111,6 +117,10 @@ func (r *Report) Print(out io.Writer) error {
 	section(w, "Files that lose blocks, where reading will fail with EIO", r.Files, shownPaths, func(f File) string {
 		return fmt.Sprintf("%s\t%d bytes lost", printable(f.Path), f.LostBytes)
 	})
+	section(w, "Local volumes whose records are made again", r.Volumes, shownPaths, printable)
+	section(w, "Directories of local volumes that were replaced, to delete by hand", r.OldVolumes, shownPaths, printable)
+	section(w, "Workers whose newest local volumes may lose their records, so that their tasks get empty ones",
+		r.UnaskedWorkers, shownPaths, printable)
 	r.printAuth(w)
 	filesLost := func(g Group) bool { return g.Outcome == Lost && strings.HasPrefix(g.Name, dc.KindData+"/") }
 	if len(r.Files) == 0 && !slices.ContainsFunc(groups, filesLost) {

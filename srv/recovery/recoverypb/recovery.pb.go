@@ -9,12 +9,14 @@
 package recoverypb
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	dcpb "missingos/srv/dcpb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	work "missingos/srv/dc/work"
+	dcpb "missingos/srv/dcpb"
 )
 
 const (
@@ -350,13 +352,16 @@ func (x *SurveyRequest) GetHeader() *dcpb.Header {
 }
 
 type SurveyReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Map           *dcpb.MetaMap          `protobuf:"bytes,1,opt,name=map,proto3" json:"map,omitempty"`
-	Replicas      []*Replica             `protobuf:"bytes,2,rep,name=replicas,proto3" json:"replicas,omitempty"`
-	Record        *Record                `protobuf:"bytes,3,opt,name=record,proto3" json:"record,omitempty"` // of an earlier recovery
-	Rules         *dcpb.AuthRules        `protobuf:"bytes,4,opt,name=rules,proto3" json:"rules,omitempty"`   // the node's copy of the mode and the policy
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Map      *dcpb.MetaMap          `protobuf:"bytes,1,opt,name=map,proto3" json:"map,omitempty"`
+	Replicas []*Replica             `protobuf:"bytes,2,rep,name=replicas,proto3" json:"replicas,omitempty"`
+	Record   *Record                `protobuf:"bytes,3,opt,name=record,proto3" json:"record,omitempty"` // of an earlier recovery
+	Rules    *dcpb.AuthRules        `protobuf:"bytes,4,opt,name=rules,proto3" json:"rules,omitempty"`   // the node's copy of the mode and the policy
+	// The local volumes on its disk; see driver.StoredVolumes. Release 0.14 lists none.
+	Volumes           []*work.LocalVolume `protobuf:"bytes,5,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	UnlabelledVolumes []*work.LocalVolume `protobuf:"bytes,6,rep,name=unlabelled_volumes,json=unlabelledVolumes,proto3" json:"unlabelled_volumes,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *SurveyReply) Reset() {
@@ -413,6 +418,20 @@ func (x *SurveyReply) GetRecord() *Record {
 func (x *SurveyReply) GetRules() *dcpb.AuthRules {
 	if x != nil {
 		return x.Rules
+	}
+	return nil
+}
+
+func (x *SurveyReply) GetVolumes() []*work.LocalVolume {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *SurveyReply) GetUnlabelledVolumes() []*work.LocalVolume {
+	if x != nil {
+		return x.UnlabelledVolumes
 	}
 	return nil
 }
@@ -942,7 +961,8 @@ var File_recovery_proto protoreflect.FileDescriptor
 
 const file_recovery_proto_rawDesc = "" +
 	"\n" +
-	"\x0erecovery.proto\x12\x0edc.recovery.v1\x1a\x12auth_service.proto\x1a\x12meta_service.proto\x1a\fheader.proto\"c\n" +
+	"\x0erecovery.proto\x12\x0edc.recovery.v1\x1a\x12auth_service.proto\x1a\x12meta_service.proto\x1a\fheader.proto\x1a\n" +
+	"work.proto\"c\n" +
 	"\x06Record\x12\x1c\n" +
 	"\tsurvivors\x18\x01 \x03(\x04R\tsurvivors\x12\x1b\n" +
 	"\tlast_node\x18\x02 \x01(\x04R\blastNode\x12\x1e\n" +
@@ -968,12 +988,14 @@ const file_recovery_proto_rawDesc = "" +
 	"\x06damage\x18\n" +
 	" \x01(\tR\x06damage\"6\n" +
 	"\rSurveyRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xbc\x01\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xb7\x02\n" +
 	"\vSurveyReply\x12 \n" +
 	"\x03map\x18\x01 \x01(\v2\x0e.dc.v1.MetaMapR\x03map\x123\n" +
 	"\breplicas\x18\x02 \x03(\v2\x17.dc.recovery.v1.ReplicaR\breplicas\x12.\n" +
 	"\x06record\x18\x03 \x01(\v2\x16.dc.recovery.v1.RecordR\x06record\x12&\n" +
-	"\x05rules\x18\x04 \x01(\v2\x10.dc.v1.AuthRulesR\x05rules\"G\n" +
+	"\x05rules\x18\x04 \x01(\v2\x10.dc.v1.AuthRulesR\x05rules\x121\n" +
+	"\avolumes\x18\x05 \x03(\v2\x17.dc.work.v1.LocalVolumeR\avolumes\x12F\n" +
+	"\x12unlabelled_volumes\x18\x06 \x03(\v2\x17.dc.work.v1.LocalVolumeR\x11unlabelledVolumes\"G\n" +
 	"\x03Row\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x18\n" +
@@ -1032,27 +1054,31 @@ func file_recovery_proto_rawDescGZIP() []byte {
 	return file_recovery_proto_rawDescData
 }
 
-var file_recovery_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
-var file_recovery_proto_goTypes = []any{
-	(*Record)(nil),              // 0: dc.recovery.v1.Record
-	(*Position)(nil),            // 1: dc.recovery.v1.Position
-	(*Voter)(nil),               // 2: dc.recovery.v1.Voter
-	(*Replica)(nil),             // 3: dc.recovery.v1.Replica
-	(*SurveyRequest)(nil),       // 4: dc.recovery.v1.SurveyRequest
-	(*SurveyReply)(nil),         // 5: dc.recovery.v1.SurveyReply
-	(*Row)(nil),                 // 6: dc.recovery.v1.Row
-	(*ReadRequest)(nil),         // 7: dc.recovery.v1.ReadRequest
-	(*ReadReply)(nil),           // 8: dc.recovery.v1.ReadReply
-	(*ShutOutRequest)(nil),      // 9: dc.recovery.v1.ShutOutRequest
-	(*ShutOutReply)(nil),        // 10: dc.recovery.v1.ShutOutReply
-	(*ForceRequest)(nil),        // 11: dc.recovery.v1.ForceRequest
-	(*MetaChange)(nil),          // 12: dc.recovery.v1.MetaChange
-	(*ForceReply)(nil),          // 13: dc.recovery.v1.ForceReply
-	(*dcpb.Header)(nil),         // 14: dc.v1.Header
-	(*dcpb.MetaMap)(nil),        // 15: dc.v1.MetaMap
-	(*dcpb.AuthRules)(nil),      // 16: dc.v1.AuthRules
-	(*dcpb.MetaDescriptor)(nil), // 17: dc.v1.MetaDescriptor
-}
+var (
+	file_recovery_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+	file_recovery_proto_goTypes  = []any{
+		(*Record)(nil),              // 0: dc.recovery.v1.Record
+		(*Position)(nil),            // 1: dc.recovery.v1.Position
+		(*Voter)(nil),               // 2: dc.recovery.v1.Voter
+		(*Replica)(nil),             // 3: dc.recovery.v1.Replica
+		(*SurveyRequest)(nil),       // 4: dc.recovery.v1.SurveyRequest
+		(*SurveyReply)(nil),         // 5: dc.recovery.v1.SurveyReply
+		(*Row)(nil),                 // 6: dc.recovery.v1.Row
+		(*ReadRequest)(nil),         // 7: dc.recovery.v1.ReadRequest
+		(*ReadReply)(nil),           // 8: dc.recovery.v1.ReadReply
+		(*ShutOutRequest)(nil),      // 9: dc.recovery.v1.ShutOutRequest
+		(*ShutOutReply)(nil),        // 10: dc.recovery.v1.ShutOutReply
+		(*ForceRequest)(nil),        // 11: dc.recovery.v1.ForceRequest
+		(*MetaChange)(nil),          // 12: dc.recovery.v1.MetaChange
+		(*ForceReply)(nil),          // 13: dc.recovery.v1.ForceReply
+		(*dcpb.Header)(nil),         // 14: dc.v1.Header
+		(*dcpb.MetaMap)(nil),        // 15: dc.v1.MetaMap
+		(*dcpb.AuthRules)(nil),      // 16: dc.v1.AuthRules
+		(*work.LocalVolume)(nil),    // 17: dc.work.v1.LocalVolume
+		(*dcpb.MetaDescriptor)(nil), // 18: dc.v1.MetaDescriptor
+	}
+)
+
 var file_recovery_proto_depIdxs = []int32{
 	2,  // 0: dc.recovery.v1.Replica.id:type_name -> dc.recovery.v1.Voter
 	1,  // 1: dc.recovery.v1.Replica.last:type_name -> dc.recovery.v1.Position
@@ -1064,31 +1090,33 @@ var file_recovery_proto_depIdxs = []int32{
 	3,  // 7: dc.recovery.v1.SurveyReply.replicas:type_name -> dc.recovery.v1.Replica
 	0,  // 8: dc.recovery.v1.SurveyReply.record:type_name -> dc.recovery.v1.Record
 	16, // 9: dc.recovery.v1.SurveyReply.rules:type_name -> dc.v1.AuthRules
-	14, // 10: dc.recovery.v1.ReadRequest.header:type_name -> dc.v1.Header
-	6,  // 11: dc.recovery.v1.ReadReply.rows:type_name -> dc.recovery.v1.Row
-	14, // 12: dc.recovery.v1.ShutOutRequest.header:type_name -> dc.v1.Header
-	0,  // 13: dc.recovery.v1.ShutOutRequest.record:type_name -> dc.recovery.v1.Record
-	14, // 14: dc.recovery.v1.ForceRequest.header:type_name -> dc.v1.Header
-	1,  // 15: dc.recovery.v1.ForceRequest.if_last:type_name -> dc.recovery.v1.Position
-	1,  // 16: dc.recovery.v1.ForceRequest.to:type_name -> dc.recovery.v1.Position
-	6,  // 17: dc.recovery.v1.ForceRequest.changes:type_name -> dc.recovery.v1.Row
-	12, // 18: dc.recovery.v1.ForceRequest.meta:type_name -> dc.recovery.v1.MetaChange
-	15, // 19: dc.recovery.v1.MetaChange.map:type_name -> dc.v1.MetaMap
-	17, // 20: dc.recovery.v1.MetaChange.descriptors:type_name -> dc.v1.MetaDescriptor
-	16, // 21: dc.recovery.v1.MetaChange.rules:type_name -> dc.v1.AuthRules
-	4,  // 22: dc.recovery.v1.Recovery.Survey:input_type -> dc.recovery.v1.SurveyRequest
-	7,  // 23: dc.recovery.v1.Recovery.Read:input_type -> dc.recovery.v1.ReadRequest
-	9,  // 24: dc.recovery.v1.Recovery.ShutOut:input_type -> dc.recovery.v1.ShutOutRequest
-	11, // 25: dc.recovery.v1.Recovery.Force:input_type -> dc.recovery.v1.ForceRequest
-	5,  // 26: dc.recovery.v1.Recovery.Survey:output_type -> dc.recovery.v1.SurveyReply
-	8,  // 27: dc.recovery.v1.Recovery.Read:output_type -> dc.recovery.v1.ReadReply
-	10, // 28: dc.recovery.v1.Recovery.ShutOut:output_type -> dc.recovery.v1.ShutOutReply
-	13, // 29: dc.recovery.v1.Recovery.Force:output_type -> dc.recovery.v1.ForceReply
-	26, // [26:30] is the sub-list for method output_type
-	22, // [22:26] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	17, // 10: dc.recovery.v1.SurveyReply.volumes:type_name -> dc.work.v1.LocalVolume
+	17, // 11: dc.recovery.v1.SurveyReply.unlabelled_volumes:type_name -> dc.work.v1.LocalVolume
+	14, // 12: dc.recovery.v1.ReadRequest.header:type_name -> dc.v1.Header
+	6,  // 13: dc.recovery.v1.ReadReply.rows:type_name -> dc.recovery.v1.Row
+	14, // 14: dc.recovery.v1.ShutOutRequest.header:type_name -> dc.v1.Header
+	0,  // 15: dc.recovery.v1.ShutOutRequest.record:type_name -> dc.recovery.v1.Record
+	14, // 16: dc.recovery.v1.ForceRequest.header:type_name -> dc.v1.Header
+	1,  // 17: dc.recovery.v1.ForceRequest.if_last:type_name -> dc.recovery.v1.Position
+	1,  // 18: dc.recovery.v1.ForceRequest.to:type_name -> dc.recovery.v1.Position
+	6,  // 19: dc.recovery.v1.ForceRequest.changes:type_name -> dc.recovery.v1.Row
+	12, // 20: dc.recovery.v1.ForceRequest.meta:type_name -> dc.recovery.v1.MetaChange
+	15, // 21: dc.recovery.v1.MetaChange.map:type_name -> dc.v1.MetaMap
+	18, // 22: dc.recovery.v1.MetaChange.descriptors:type_name -> dc.v1.MetaDescriptor
+	16, // 23: dc.recovery.v1.MetaChange.rules:type_name -> dc.v1.AuthRules
+	4,  // 24: dc.recovery.v1.Recovery.Survey:input_type -> dc.recovery.v1.SurveyRequest
+	7,  // 25: dc.recovery.v1.Recovery.Read:input_type -> dc.recovery.v1.ReadRequest
+	9,  // 26: dc.recovery.v1.Recovery.ShutOut:input_type -> dc.recovery.v1.ShutOutRequest
+	11, // 27: dc.recovery.v1.Recovery.Force:input_type -> dc.recovery.v1.ForceRequest
+	5,  // 28: dc.recovery.v1.Recovery.Survey:output_type -> dc.recovery.v1.SurveyReply
+	8,  // 29: dc.recovery.v1.Recovery.Read:output_type -> dc.recovery.v1.ReadReply
+	10, // 30: dc.recovery.v1.Recovery.ShutOut:output_type -> dc.recovery.v1.ShutOutReply
+	13, // 31: dc.recovery.v1.Recovery.Force:output_type -> dc.recovery.v1.ForceReply
+	28, // [28:32] is the sub-list for method output_type
+	24, // [24:28] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_recovery_proto_init() }

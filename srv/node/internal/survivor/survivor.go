@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"missingos/consensus"
+	"missingos/scheduler/driver"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/pki"
@@ -107,6 +108,9 @@ func (s *Survivor) Survey(ctx context.Context) (*recoverypb.SurveyReply, error) 
 	reply := &recoverypb.SurveyReply{Map: known, Record: record}
 	if reply.Rules, err = savedRules(s.cfg.Dir); err != nil {
 		return nil, err
+	}
+	if reply.Volumes, reply.UnlabelledVolumes, err = driver.StoredVolumes(s.cfg.Dir); err != nil {
+		return nil, dc.Wrap(err, "list local volumes", s.cfg.Dir)
 	}
 	for _, g := range groups {
 		replica, err := s.describe(ctx, g)
