@@ -84,11 +84,11 @@ func anyDiskCommand(t *rapid.T) string {
 	switch of("run|run|ctl|tell|step|step|node|other") {
 	case "run":
 		kind := "type=service " + of("|||update.surge=1|update.canary=1|together|distinct")
-		switch job { // a service keeps its priority, since its earlier versions are served in the turn of the latest
+		switch job {
 		case "a":
 			kind = of("|together|parallel=1") + of("|| priority=90")
 		case "u":
-			kind += " priority=70"
+			kind += of(" priority=70| priority=70| priority=20")
 		case "p":
 			kind += " preemptible"
 		}

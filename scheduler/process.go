@@ -58,9 +58,11 @@ type round struct {
 	claims  map[uint64][]Claim
 	claimed bitmap
 	packer  packer
-	// outOfTurn: an older version was served at the priority of the latest. Somebody who was turned away may preempt what this plan places.
+	// outOfTurn: a version other than the latest was served. Somebody who was turned away may preempt what this plan places.
 	outOfTurn bool
 	diskByUse map[diskUse]*disk
+	postponed []turn             // not yet back in the queue
+	rests     map[uint64]*demand // by job: what is left for such a turn
 }
 
 type taking struct {
@@ -95,7 +97,9 @@ func Process(c *Cell, e Evaluation) Result {
 			n++
 		}
 		r.share(turns[:n])
-		turns = turns[n:]
+		if turns = turns[n:]; len(r.postponed) > 0 {
+			turns, r.postponed = sortTurns(append(turns, r.postponed...)), nil
+		}
 	}
 	if r.drainAll(); r.outOfTurn {
 		for _, p := range r.Plan.Placements {
@@ -111,7 +115,7 @@ func Process(c *Cell, e Evaluation) Result {
 func newRound(c *Cell, nowMs int64) *round {
 	return &round{
 		Cell: c, Result: Result{Plan: &work.Plan{}}, now: nowMs, evicted: map[uint64]bool{}, full: map[fullClass]bool{},
-		diskByUse: map[diskUse]*disk{},
+		diskByUse: map[diskUse]*disk{}, rests: map[uint64]*demand{},
 	}
 }
 
@@ -153,16 +157,40 @@ type turn struct {
 	id   uint64
 }
 
-// turnOf puts preemptible jobs last: they take what is left. A service that gave up a task for the promise of room is the first of its priority.
+// turnOf is a job's first turn. During an update it may start tasks of two versions, each in its own turn.
 func turnOf(j *Job) turn {
-	t := turn{-2 * j.latest().Priority, j.Owner.GetUid(), j.Id}
-	if j.latest().Preemptible {
-		t.rank += 2 * leaving
+	rank := j.latest().rank()
+	if stable := j.Versions[j.Stable]; stable != nil {
+		rank = min(rank, stable.rank())
 	}
+	return turnAt(j, rank)
+}
+
+// turnAt makes a service that gave up a task for the promise of room the first of its priority.
+func turnAt(j *Job, rank int) turn {
 	if j.moving() {
-		t.rank--
+		rank--
 	}
-	return t
+	return turn{rank, j.Owner.GetUid(), j.Id}
+}
+
+// rank is even. It puts preemptible tasks last: they take what is left.
+func (v *Version) rank() int {
+	if v.Preemptible {
+		return 2 * (leaving - v.Priority)
+	}
+	return -2 * v.Priority
+}
+
+// postpone gives a demand another turn if all its asks rank below the present one. Served out of turn, a task would
+// take the room that another has made by preempting it, again and again.
+func (r *round) postpone(d *demand, now turn) bool {
+	slices.SortStableFunc(d.asks, func(a, b *ask) int { return a.Version.rank() - b.Version.rank() })
+	if len(d.asks) == 0 || d.asks[0].Version.rank() <= now.rank+1 {
+		return false
+	}
+	r.postponed, r.rests[now.id] = append(r.postponed, turnAt(d.job, d.asks[0].Version.rank())), d
+	return true
 }
 
 // queue orders jobs by priority, user and age.
@@ -176,6 +204,10 @@ func (r *round) queue(ids []uint64) []turn {
 		}
 		turns = append(turns, j.turn)
 	}
+	return sortTurns(turns)
+}
+
+func sortTurns(turns []turn) []turn {
 	slices.SortFunc(turns, func(a, b turn) int { return cmp.Or(a.rank-b.rank, cmp.Compare(a.uid, b.uid), cmp.Compare(a.id, b.id)) })
 	return turns
 }
@@ -204,7 +236,7 @@ func (r *round) share(turns []turn) {
 	for lines.Len() > 0 && !r.closed() {
 		l := heap.Pop(lines).(*line)
 		j := r.jobs[l.turns[0].id]
-		if l.demand == nil {
+		if l.demand = cmp.Or(l.demand, r.rests[j.Id]); l.demand == nil {
 			l.demand = r.hopeless(j)
 		}
 		if l.demand == nil {
@@ -216,7 +248,9 @@ func (r *round) share(turns []turn) {
 		if each := j.latest().Need.Share(r.total); lines.Len() > 0 && each > 0 {
 			most = min(most, max(1, int((lines.items[0].share-l.share+fairness)/each)))
 		}
-		if r.serve(l.demand, most); len(l.demand.asks) == 0 {
+		if r.postpone(l.demand, l.turns[0]) {
+			l.turns, l.demand = l.turns[1:], nil
+		} else if r.serve(l.demand, most); len(l.demand.asks) == 0 {
 			r.served(l.demand)
 			l.turns, l.demand = l.turns[1:], nil
 		}
