@@ -73,7 +73,9 @@ func (s *Service) Sync(ctx context.Context, r *dcpb.JobsSyncRequest) (*work.Orde
 		}
 		if orders.Same = n.Revision == beat.Seen; !orders.Same {
 			l.ordered, orders.Removed = l.renewed, removedOn(n)
-			assign(n, orders, s.cfg.Formats.Check(dc.Format012) == nil)
+			if err := assign(t.replica, n, orders, s.cfg.Formats.Check(dc.Format012) == nil); err != nil {
+				return err
+			}
 			if s.cfg.Auth.Rules().Enforce() {
 				containAll(orders)
 			}
@@ -108,7 +110,7 @@ func (t *term) hold(ctx context.Context, id uint64, beat *work.Heartbeat) {
 
 // assign fills in what a node is to run. A task that is told its version may rely on every later leader to narrow what
 // it submits, so that waits for the gate.
-func assign(n *scheduler.Node, orders *work.Orders, withVersions bool) {
+func assign(r replica.Replica, n *scheduler.Node, orders *work.Orders, withVersions bool) error {
 	byVersion, specs := map[*scheduler.Version]*work.Assignment{}, 0
 	for _, a := range n.Allocations {
 		j, t := a.Version.Job, a.Task()
@@ -139,6 +141,12 @@ func assign(n *scheduler.Node, orders *work.Orders, withVersions bool) {
 			BackupOf: j.Stages.BackupOf(t.Index), WithdrawMs: uint32(withdrawDelay(a.Version, t).Milliseconds()),
 		})
 	}
+	for v, as := range byVersion {
+		if err := assignPeers(r, as, v); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // containAll has a node contain the tasks of older jobs too, even if it has not yet heard that the mode is enforce.

@@ -7,7 +7,10 @@ import (
 	"missingos/scheduler"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc/work"
+	"missingos/srv/replica"
+	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/job"
 )
 
 // rightsOf describes what the tasks of a version have from its submitter.
@@ -32,4 +35,33 @@ func latestPeers(v *scheduler.Version) *work.Peers {
 		return nil
 	}
 	return latest.Peers()
+}
+
+// startingPeers are the lists for a task of v that starts while latestPeers has none: those that its running tasks
+// have been given last. They are empty if that version is no longer kept, since it may have shut a peer out.
+func startingPeers(v *scheduler.Version, stored func(number uint32) *work.Version) *work.Peers {
+	for number := v.Job.Version - 1; number > v.Record.Number; number-- {
+		record := stored(number)
+		if record == nil {
+			return &work.Peers{}
+		}
+		if rightsOf(record) != rightsOf(v.Record) {
+			continue
+		}
+		if spec, err := jobspec.ParseKept(record.Spec, record.Sbatch); err == nil && spec.HasLivePeers() {
+			return spec.Peers()
+		}
+	}
+	return v.Peers()
+}
+
+// assignPeers gives startingPeers to an assignment that has a task to start.
+func assignPeers(r replica.Replica, as *work.Assignment, v *scheduler.Version) error {
+	if as.Peers != nil || as.Spec == nil || !v.HasLivePeers() {
+		return nil
+	}
+	return r.Local(func(rd storage.Reader) error {
+		as.Peers = startingPeers(v, func(number uint32) *work.Version { return job.Spec(rd, as.Job, number) })
+		return nil
+	})
 }
