@@ -78,7 +78,7 @@ func cleanup(args []string, stderr io.Writer) error {
 	}
 	var err error
 	if !*keepLimits {
-		err = driver.ReleaseControllers()
+		err = driver.ReleaseControllersOf(f.dir)
 	}
 	// systemd sets the variable for ExecStopPost=, and starts the next daemon unless it is stopping the unit.
 	if byHand := os.Getenv("SERVICE_RESULT") == ""; byHand || systemd.Stops() {

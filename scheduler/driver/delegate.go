@@ -42,10 +42,16 @@ func Delegate() (string, error) {
 // ReleaseControllers turns off the controllers below the cgroup of the systemd service that runs this process as its
 // ExecStopPost command, so that the next daemon can be started in that cgroup. It does nothing in any other process.
 // Tasks have only the service's limits until they are adopted.
-func ReleaseControllers() error {
+func ReleaseControllers() error { return ReleaseControllersOf("") }
+
+// ReleaseControllersOf is [ReleaseControllers] that first records the OOM kills in the tasks of a node's directory.
+func ReleaseControllersOf(nodeDir string) error {
 	root, own := detect().v2, ownGroups()[""]
 	if root == "" || filepath.Base(own) != controlGroup {
 		return nil
+	}
+	if nodeDir != "" {
+		recordOOMKills(nodeDir)
 	}
 	return disable(filepath.Join(root, filepath.Dir(own)))
 }

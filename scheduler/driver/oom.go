@@ -3,6 +3,7 @@ package driver
 import (
 	"bytes"
 	"os"
+	"path/filepath"
 	"sync"
 	"time"
 
@@ -82,6 +83,25 @@ func (p *Process) checkMemory() {
 			p.Order(shim.Order{Fail: p.oomReason("it")})
 		}
 	})
+}
+
+// recordOOMKills runs without a daemon, just before the counters of a node's tasks are lost. It lifts each limit of v2
+// first, as turning the controller off will, so that no kill follows the reading.
+func recordOOMKills(nodeDir string) {
+	entries, _ := os.ReadDir(filepath.Join(nodeDir, tasksDir))
+	for _, e := range entries {
+		dir := filepath.Join(nodeDir, tasksDir, e.Name())
+		var r record
+		// A task without an identity has passed its cgroup on to another.
+		if unix.Access(filepath.Join(dir, identityFile), unix.F_OK) != nil ||
+			readJSON(filepath.Join(dir, shim.BriefFile), &r) != nil {
+			continue
+		}
+		_ = set(r.Group.V2, "memory.max", "max") // the task may have ended
+		if r.Group.oom() {
+			_ = os.WriteFile(filepath.Join(dir, oomFile), nil, 0o600)
+		}
+	}
 }
 
 func (p *Process) ranOutOfMemory() bool { return chans.Closed(p.oom.killed) }

@@ -102,3 +102,27 @@ func TestAnOOMKillInAWarmSandboxIsBlamedOnItsTaskOnly(t *testing.T) {
 		}
 	})
 }
+
+func TestAnOOMKillThatNoDaemonHasSeenOutlivesItsCounter(t *testing.T) {
+	ways(t, boxed, func(r *rig) {
+		r.needsLimits()
+		const wait = "echo up; until [ -e go ]; do sleep 0.05; done; "
+		killed, innocent := r.up("memory=32M", wait+hog+"exit 0"), r.up("memory=32M", wait+"exit 0")
+		r.restart(func() {
+			for _, p := range []*Process{killed, innocent} {
+				r.check(os.WriteFile(p.path("files/go"), nil, 0o644))
+				r.gone(p.shim.PID)
+			}
+			recordOOMKills(r.cfg.Dir)
+			if dir := killed.Group.V1["memory"]; dir == "" {
+				r.check(disable(r.group.V2))
+			} else {
+				r.until("reset", func() bool { return unix.Rmdir(dir) == nil })
+			}
+		})
+		r.endsAfterOOM(r.Find(killed.Task().Attempt), 0, shim.Itself, oomSurvived)
+		if exit := r.wait(r.Find(innocent.Task().Attempt)); exit != (shim.Exit{}) {
+			r.Errorf("another task: %+v", exit)
+		}
+	})
+}
