@@ -56,6 +56,8 @@ type Config struct {
 	Auth synth.Auth
 	// HostTask returns the task that a thread on this mount belongs to, or nil. Optional.
 	HostTask func(pid uint32) *synth.Guest
+	// HostLease is that of [synth.AuthConfig]. Optional.
+	HostLease func(pid uint32) (deadline func() time.Duration)
 	// HostTimers returns the timers of such a task, or nil. Optional.
 	HostTimers func(pid uint32) *suspend.Timers
 	// Worker says that the node is a worker, whose daemon has no rights to files of its own.
@@ -113,7 +115,7 @@ func Mount(cfg Config) (*Mounted, error) {
 	if door == nil {
 		door = synth.NewDoor(cfg.Node, log)
 	}
-	door.SetAuth(synth.AuthConfig{Auth: cfg.Auth, HostTask: cfg.HostTask, Worker: cfg.Worker})
+	door.SetAuth(synth.AuthConfig{Auth: cfg.Auth, HostTask: cfg.HostTask, HostLease: cfg.HostLease, Worker: cfg.Worker})
 	door.Timers, cfg.Door = cfg.HostTimers, door
 	m := &Mounted{
 		cfg: cfg, dog: newWatchdog(cfg, log), log: log, done: make(chan struct{}), suspended: make(chan struct{}),

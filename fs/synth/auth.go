@@ -3,6 +3,7 @@ package synth
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
@@ -29,6 +30,9 @@ type AuthConfig struct {
 	// HostTask returns the task that a thread on the node's own mount belongs to, or nil. Optional.
 	HostTask func(pid uint32) *Guest
 	Worker   bool // the node is a worker
+	// HostLease returns nil unless such a thread belongs to a task that outlives its lease. See [Door.SetLease] for the
+	// deadline. Optional.
+	HostLease func(pid uint32) (deadline func() time.Duration)
 }
 
 // SetAuth must be called before the first request.

@@ -14,8 +14,11 @@ func (d *Door) SetLease(deadline time.Duration) { d.lease.Store(int64(deadline))
 // RefuseChanges refuses all further changes of the connection's task, which has lost something and is being killed.
 func (d *Door) RefuseChanges() { d.taskLost.Store(true) }
 
-// checkLease refuses a task without a lease whatever includes writing.
-func (d *Door) checkLease(want dc.Right) error {
+// checkLease refuses a task without a lease whatever includes writing. thread is the caller.
+func (d *Door) checkLease(thread uint32, want dc.Right) error {
+	if err := d.hostLease(thread, want).check(); err != nil {
+		return err
+	}
 	if want&dc.MayWrite != 0 && d.taskLost.Load() {
 		return dc.Errorf(dc.Stale, "", "", "the task has lost a lock or a file with its node's daemon, and is being ended")
 	}
@@ -24,6 +27,31 @@ func (d *Door) checkLease(want dc.Right) error {
 		return nil
 	}
 	return ErrNoLease
+}
+
+// A hostLease tells the deadline of a task without a sandbox. It is nil for a caller that needs no lease.
+type hostLease func() time.Duration
+
+func (d *Door) hostLease(thread uint32, want dc.Right) hostLease {
+	if want&dc.MayWrite == 0 || d.auth.HostLease == nil || thread == 0 {
+		return nil
+	}
+	return d.auth.HostLease(thread)
+}
+
+func (l hostLease) check() error {
+	if l != nil && leaseclock.Now() >= l() {
+		return ErrNoLease
+	}
+	return nil
+}
+
+// checkLease goes by the opener's task if it has one, since a release names no caller.
+func (o *Opener) checkLease(thread uint32) error {
+	if o.lease != nil {
+		return o.lease.check()
+	}
+	return o.door.checkLease(thread, o.changes)
 }
 
 // ErrNoLease refuses a change by a task that has outlived its lease.

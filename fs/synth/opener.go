@@ -22,6 +22,7 @@ type Opener struct {
 	last   atomic.Pointer[verdict]
 
 	changes dc.Right // dc.MayWrite if the handle needs the lease of its task
+	lease   hostLease
 
 	// What the open has read from /proc. The process may have ended by the time that the handle is resumed.
 	groups atomic.Pointer[[]uint32]
@@ -103,7 +104,7 @@ func (o *Opener) Context(
 	v := o.decide(cancel, h)
 	if v == nil {
 		ctx, stop = o.door.Context(cancel, h, timeout)
-		return ctx, stop, o.door.checkLease(o.changes)
+		return ctx, stop, o.checkLease(h.Pid)
 	}
 	op := o.door.begin(cancel, h, timeout, o.speaker(v, h))
 	if timeout == 0 {
@@ -112,7 +113,7 @@ func (o *Opener) Context(
 	if v.err != nil {
 		return op, op.end, v.err
 	}
-	return op, op.end, o.door.checkLease(o.changes)
+	return op, op.end, o.checkLease(h.Pid)
 }
 
 // Cleanup is [Opener.Context] for giving up what the handle holds, which must work after a logout too. If the opener

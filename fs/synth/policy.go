@@ -104,7 +104,7 @@ func (p place) open() bool {
 
 // allows checks the lease of a task and the policy.
 func (d *Door) allows(ctx context.Context, op string, at place, want dc.Right, below bool) error {
-	if err := d.checkLease(want); err != nil && !at.open() {
+	if err := d.checkLease(threadOf(ctx), want); err != nil && !at.open() {
 		return refusal(err, op, at.path)
 	}
 	return d.policyAllows(ctx, op, at, want, below)
@@ -207,14 +207,14 @@ func (s *Server) mayOpen(ctx context.Context, t target, flags uint32) (*Opener, 
 		changes = 0
 	}
 	resumes := resumesOpener(ctx)
-	if err := s.door.checkLease(changes); err != nil && !resumes {
+	if err := s.door.checkLease(threadOf(ctx), changes); err != nil && !resumes {
 		return nil, refusal(err, "open", at.path)
 	}
 	o, err := s.door.NewOpener(ctx, func(ctx context.Context) error {
 		return s.door.policyAllows(ctx, "open", at, asked, false)
 	})
 	if err == nil {
-		o.changes = changes
+		o.changes, o.lease = changes, s.door.hostLease(threadOf(ctx), changes)
 	}
 	if err == nil && t.Node != nil && !resumes {
 		err = checkMode(ctx, "open", t, want)

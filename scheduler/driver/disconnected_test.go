@@ -36,3 +36,19 @@ func TestATaskThatOutlivesItsLeaseIsStoppedWithoutADaemon(t *testing.T) {
 		r.ends(r.Find(p.Task().Attempt), 9, shim.Lost, "did not come back")
 	})
 }
+
+func TestTheLeaseOfATaskWithoutASandboxIsKnownBeforeItsAdoption(t *testing.T) {
+	ways(t, bare, func(r *rig) {
+		p, other, ended := r.up(keeps, answersSignals), r.up("", answersSignals), shim.Now()
+		p.Order(shim.Order{Curtail: ended})
+		r.Close()
+		r.open(r.cfg)
+		lease := r.HostLease(uint32(p.PID()))
+		if r.Recover(); lease == nil || lease() != ended || r.HostLease(uint32(other.PID())) != nil {
+			r.Fatal("the lease is not that of the task that keeps running")
+		}
+		if r.Find(p.Task().Attempt).Order(shim.Order{Deadline: ended + patience}); lease() != ended+patience {
+			r.Error("it is not renewed")
+		}
+	})
+}

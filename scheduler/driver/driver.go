@@ -84,7 +84,8 @@ type Driver struct {
 
 	ownV1       map[string]string // the daemon's cgroups, by controller
 	extensions  []Extension
-	unsandboxed atomic.Int64 // of the live tasks
+	unsandboxed atomic.Int64               // of the live tasks
+	unadopted   atomic.Pointer[[]*Process] // until Recover: the tasks that HostLease must know
 	debuggers   atomic.Int32
 	shimChecked atomic.Bool
 	lastDisk    diskCache
@@ -151,6 +152,7 @@ func New(cfg Config) (_ *Driver, err error) {
 	}
 	cfg.Log.Info("tasks can run", "sandbox", d.sandbox, "images", d.runtime != nil, "cgroups", len(d.group.dirs()) > 0,
 		"limits", len(d.MissingControllers()) == 0)
+	d.meetSurvivors()
 	d.disks.Set = d.newDiskSet()
 	d.follows.Go(d.watchMemory)
 	return d, nil

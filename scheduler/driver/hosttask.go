@@ -2,8 +2,10 @@ package driver
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 	"strconv"
+	"time"
 
 	"missingos/scheduler/driver/shim"
 )
@@ -15,22 +17,54 @@ const maxAncestors = 256
 // not its owner's belongs to none. It considers only tasks for which matters is true, and reads nothing while there
 // are none. A nil Driver has none.
 func (d *Driver) HostTask(pid uint32, matters func(*Task) bool) *Task {
+	if p := taskOfThread(pid, d.hostTasks(matters), false); p != nil {
+		return p.Task()
+	}
+	return nil
+}
+
+// HostLease returns nil unless a thread, of any user, belongs to a task without a sandbox that outlives its lease. The
+// result tells the present deadline of that lease, as a time since boot.
+func (d *Driver) HostLease(pid uint32) (deadline func() time.Duration) {
+	var candidates []*Process
+	if unadopted := d.unadopted.Load(); unadopted != nil {
+		candidates = slices.Clone(*unadopted)
+	}
+	keeps := func(t *Task) bool { return t.Spec != nil && t.Spec.KeepDisconnected }
+	found := taskOfThread(pid, append(candidates, d.hostTasks(keeps)...), true)
+	if found == nil {
+		return nil
+	}
+	return func() time.Duration {
+		p := cmp.Or(d.process(found.name), found) // it may have been adopted since
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		return p.deadline
+	}
+}
+
+func (d *Driver) hostTasks(matters func(*Task) bool) (candidates []*Process) {
 	if d == nil || d.unsandboxed.Load() == 0 {
 		return nil
 	}
-	var candidates []*Process
 	d.mu.Lock()
+	defer d.mu.Unlock()
 	for _, p := range d.live {
 		if t := p.Task(); t != nil && !p.Sandbox && matters(t) {
 			candidates = append(candidates, p)
 		}
 	}
-	d.mu.Unlock()
+	return candidates
+}
+
+func taskOfThread(pid uint32, candidates []*Process, anyUser bool) *Process {
 	if len(candidates) == 0 {
 		return nil
 	}
 	self := readLineage(int(pid))
-	candidates = slices.DeleteFunc(candidates, func(p *Process) bool { return int(p.Task().Owner.Uid) != self.uid })
+	candidates = slices.DeleteFunc(candidates, func(p *Process) bool {
+		return !anyUser && int(p.Task().Owner.Uid) != self.uid
+	})
 	if len(candidates) == 0 || self.pid == 0 {
 		return nil
 	}
@@ -39,7 +73,7 @@ func (d *Driver) HostTask(pid uint32, matters func(*Task) bool) *Task {
 		for _, p := range candidates {
 			// A closed driver has no pidfd, while the mount is still served.
 			if p.shim.PID == at.parent && (p.ShimPID() == at.parent || startTime(at.parent) == p.shim.Start) {
-				return p.Task()
+				return p
 			}
 		}
 		parent := readLineage(at.parent)

@@ -32,6 +32,37 @@ func (d *Driver) Kill(a *work.Attempt) {
 	}
 }
 
+// meetSurvivors does for the tasks of the last daemon what cannot wait for their adoption, which follows the mount.
+func (d *Driver) meetSurvivors() {
+	var kept []*Process
+	names, _ := d.Attempts()
+	for _, name := range names {
+		p := d.newProcess(name)
+		if !p.findShim() {
+			continue
+		}
+		switch {
+		case p.load() != nil:
+		case p.lost() != "":
+			p.killLost()
+		case !p.Sandbox && p.outlivesLease():
+			p.loadLease()
+			kept = append(kept, p)
+		}
+		p.pidfd.Close()
+	}
+	d.unadopted.Store(&kept)
+}
+
+// killLost must come before the node's first new lock, which ends the session that has the task's. A process with
+// SIGKILL pending runs no further instruction, so this does not wait for the task's end, which may need its /dc.
+func (p *Process) killLost() {
+	p.driver.cfg.Log.Warn("a task cannot be taken over and is killed", "task", p.name, "err", p.lost())
+	_ = set(p.Group.V2, "cgroup.kill", 1) // since Linux 5.14
+	shim.KillAll(p.pids)
+	p.killShim()
+}
+
 // AnyHostTask tells whether a task without a sandbox runs.
 func (d *Driver) AnyHostTask() bool { return d.unsandboxed.Load() > 0 }
 

@@ -41,6 +41,7 @@ func startTime(pid int) int64 { return stat(pid)[22] }
 
 // Recover takes over the tasks that an earlier daemon has left running, and begins to kill whatever else is in this node's cgroups. It is called once, first.
 func (d *Driver) Recover() (adopted []*Process) {
+	defer d.unadopted.Store(nil)
 	withDisks := d.disks.Resume(d.cfg.Disks.Inherited)
 	defer d.followEndedUsers(withDisks)
 	inGroups := map[string]bool{}

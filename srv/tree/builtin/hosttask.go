@@ -26,5 +26,7 @@ func (b *set) hostTasks(env *tree.Env) func(*fs.Config) {
 		}
 		return &synth.Guest{Job: t.Job, UID: t.Owner.Uid, GID: t.Owner.Gid, Groups: t.Owner.Groups, Via: t.Via}
 	}
-	return func(c *fs.Config) { c.HostTask, c.HostTimers = find, b.tasks.HostTimers }
+	return func(c *fs.Config) {
+		c.HostTask, c.HostTimers, c.HostLease = find, b.tasks.HostTimers, b.tasks.HostLease
+	}
 }
