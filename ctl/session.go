@@ -24,7 +24,7 @@ const escapeKeys = "\r~."
 // A sessionClient connects the standard streams to a task's session file.
 type sessionClient struct {
 	env    *Env
-	file   *os.File
+	file   io.ReadWriteCloser
 	output *json.Decoder
 	window chan struct{} // holds a token for each input that has not been accepted
 	end    context.CancelCauseFunc
@@ -34,6 +34,13 @@ type sessionClient struct {
 // runSession runs a command in a task, and returns its status as an exitError. Reads of the file and of standard
 // input cannot be cancelled, so after any other error the session lasts until this process exits.
 func (e *Env) runSession(ctx context.Context, job, task string, start *session.Start, terminal bool) error {
+	return e.runSessionVia(ctx, nil, job, task, start, terminal)
+}
+
+// runSessionVia is runSession with a replacement for the task's session file, unless via is nil.
+func (e *Env) runSessionVia(
+	ctx context.Context, via io.ReadWriteCloser, job, task string, start *session.Start, terminal bool,
+) error {
 	ctx, stop := signal.NotifyContext(ctx, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGPIPE)
 	defer stop()
 	ctx, end := context.WithCancelCause(ctx)
@@ -44,7 +51,7 @@ func (e *Env) runSession(ctx context.Context, job, task string, start *session.S
 		defer signal.Stop(resized)
 		start.Terminal, start.Term = e.terminalSize(), e.Getenv("TERM")
 	}
-	c := &sessionClient{env: e, window: make(chan struct{}, session.Window), end: end}
+	c := &sessionClient{env: e, file: via, window: make(chan struct{}, session.Window), end: end}
 	if err := until(ctx, func() error { return c.open(job, task, start) }); err != nil {
 		return err
 	}
@@ -74,6 +81,9 @@ func (e *Env) runSession(ctx context.Context, job, task string, start *session.S
 
 // open returns when the task's node has accepted the command.
 func (c *sessionClient) open(job, task string, start *session.Start) error {
+	if c.file != nil {
+		return c.begin(start)
+	}
 	dir, err := c.env.jobDir(job)
 	if err != nil {
 		return err
@@ -87,6 +97,10 @@ func (c *sessionClient) open(job, task string, start *session.Start) error {
 	} else if err != nil {
 		return err
 	}
+	return c.begin(start)
+}
+
+func (c *sessionClient) begin(start *session.Start) (err error) {
 	c.output = json.NewDecoder(c.file)
 	if err = json.NewEncoder(c.file).Encode(start); err == nil {
 		err = c.output.Decode(&session.Output{})

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -12,10 +13,14 @@ import (
 
 	"missingos/ctl/internal/slurm"
 	"missingos/scheduler/driver/session"
+	"missingos/scheduler/jobspec"
 )
 
 // SlurmMain runs one of Slurm's commands if the program was called by its name, and then returns its exit status.
 func SlurmMain(argv []string) (status int, is bool) {
+	if len(argv) > 2 && argv[1] == jobspec.SrunHelper { // a shell cannot choose the name
+		argv = append([]string{"srun"}, argv[1:]...)
+	}
 	if len(argv) == 0 || !slices.Contains(slurm.Names(), filepath.Base(argv[0])) {
 		return 0, false
 	}
@@ -26,8 +31,8 @@ func SlurmMain(argv []string) (status int, is bool) {
 	return slurm.Main(&slurm.Env{
 		Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Environ: os.Environ(),
 		Mount: sync.OnceValues(env.mount), Cause: func(err error) string { return causeOf(env, err) },
-		Terminal: func(ctx context.Context, job string, command []string) (int, error) {
-			err := env.runSession(ctx, job, "0", &session.Start{Command: command}, true)
+		Terminal: func(ctx context.Context, job string, command []string, via io.ReadWriteCloser) (int, error) {
+			err := env.runSessionVia(ctx, via, job, "0", &session.Start{Command: command}, true)
 			if status, ok := errors.AsType[exitError](err); ok {
 				return int(status), nil
 			}

@@ -45,6 +45,9 @@ func (f sessionFile) Open(ctx context.Context, flags uint32) (synth.Handle, erro
 	case unix.O_WRONLY:
 		return nil, dc.Errorf(dc.Invalid, "session", f.task.job.record.Name, "open the file for reading and writing")
 	}
+	if synth.Reopened(ctx) {
+		return endedSession{}, nil
+	}
 	h := &sessionHandle{
 		task: f.task, start: make(chan sessionRun, 1), input: make(chan *session.Input, session.Window),
 		ended: make(chan struct{}), writing: make(chan struct{}, 1),
@@ -52,6 +55,18 @@ func (f sessionFile) Open(ctx context.Context, flags uint32) (synth.Handle, erro
 	h.StreamHandle = synth.NewStreamHandle(synth.Pipe(ctx, h.serve))
 	return h, nil
 }
+
+// An endedSession is one of an earlier daemon. It fails as any broken session does, so that its user can open another.
+// A descriptor without a handle would end the task that uses it.
+type endedSession struct{}
+
+var errSessionEnded = dc.Errorf(dc.Stale, "session", "", "the session has ended with this node's last daemon")
+
+func (endedSession) Read(context.Context, []byte, int64) (int, error)  { return 0, errSessionEnded }
+func (endedSession) Write(context.Context, []byte, int64) (int, error) { return 0, errSessionEnded }
+func (endedSession) Stream() bool                                      { return true }
+func (endedSession) Reopenable() bool                                  { return true }
+func (endedSession) Release()                                          {}
 
 type sessionRun func(context.Context, session.Peer) error
 
@@ -67,6 +82,9 @@ type sessionHandle struct {
 	started bool
 	failed  error // later writes fail too, so that the command never gets input with a gap
 }
+
+// Reopenable gives the descriptor an endedSession in the next daemon.
+func (h *sessionHandle) Reopenable() bool { return true }
 
 // Duplex lets a program poll for output while a write waits for the command.
 func (h *sessionHandle) Duplex() {}

@@ -49,6 +49,8 @@ func salloc(ctx context.Context, e *Env, args []string) error {
 	if len(command) == 0 {
 		command = []string{cmp.Or(e.getenv("SHELL"), "/bin/sh")}
 	}
+	e.watcher = &watcher{e: e}
+	defer e.watcher.close()
 	var granted atomic.Bool
 	interrupted, stop := allocationSignals(ctx, &granted)
 	defer stop()

@@ -29,10 +29,12 @@ type Env struct {
 	Mount func() (string, error)
 	// Cause returns the text that the mount keeps for a failed call, or "".
 	Cause func(error) string
-	// Terminal runs a command in task 0 of a job, on a terminal that is connected to the standard streams.
-	Terminal func(ctx context.Context, job string, command []string) (status int, err error)
+	// Terminal runs a command in task 0 of a job, on a terminal that is connected to the standard streams. Unless via
+	// is nil, it stands for the task's file session.
+	Terminal func(ctx context.Context, job string, command []string, via io.ReadWriteCloser) (status int, err error)
 
 	command string
+	watcher *watcher
 }
 
 // A command is one of Slurm's programs.
@@ -79,6 +81,11 @@ func Main(e *Env, name string, args []string) int {
 		defer stop()
 	}
 	_, err := chans.Await(ctx, interruptGrace, func() error { return c.run(ctx, e, args) })
+	return e.statusOf(err)
+}
+
+// statusOf reports the error of a command, and returns its exit status.
+func (e *Env) statusOf(err error) int {
 	if status, ok := errors.AsType[exitStatus](err); ok {
 		return int(status)
 	}

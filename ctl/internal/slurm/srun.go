@@ -26,6 +26,8 @@ func srun(ctx context.Context, e *Env, args []string) error {
 	if len(args) > 1 && args[0] == jobspec.SrunHelper {
 		return e.runAsHelper(ctx, args[1:])
 	}
+	e.watcher = &watcher{e: e}
+	defer e.watcher.close()
 	o, command, err := e.readStep(args)
 	id := e.getenv("SLURM_JOB_ID")
 	switch {

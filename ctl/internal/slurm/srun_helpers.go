@@ -26,6 +26,14 @@ func (e *Env) runAsHelper(ctx context.Context, args []string) error {
 	switch verb, args := args[0], args[1:]; {
 	case verb == "step":
 		return e.runNodeStep()
+	case verb == "relay" && len(args) > 0:
+		return e.relay(args[0], args[1:])
+	case verb == "detached" && len(args) > 1:
+		return e.runDetached(ctx, args[0], args[1:])
+	case verb == "watch" && len(args) > 0:
+		return e.watch(ctx, args[0], args[1:])
+	case verb == "pty":
+		return e.serveTerminal(ctx)
 	case verb == "batch" && len(args) > 0:
 		return e.runBatch(ctx, args)
 	case verb == "hold":

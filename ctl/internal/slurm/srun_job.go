@@ -24,7 +24,7 @@ import (
 )
 
 // The script of a job that srun submits waits for the step's exit status, and exits with that. srun sends it through a
-// session, whose helper writes to a FIFO. So the script also learns when srun has died.
+// link, whose helper writes to a FIFO. So the script also learns when srun has died.
 const (
 	awaitScript = "#!/bin/sh\nexec srun " + jobspec.SrunHelper + " await\n"
 	resultFIFO  = "result"
@@ -52,6 +52,7 @@ func (e *Env) runAsJob(interrupted context.Context, p *stepPlan, use jobUse) err
 	if err != nil {
 		return fmt.Errorf("%s: %w", "Unable to allocate resources", err)
 	}
+	defer e.watcher.add(linkAddress{Job: j.name})()
 	ended, end := context.WithCancelCause(context.WithoutCancel(interrupted))
 	defer end(nil)
 	go func() { end(e.awaitEnd(ended, j)) }()
@@ -93,7 +94,7 @@ func (e *Env) runInNewJob(interrupted, ended context.Context, p *stepPlan, j sub
 		login = u.Username
 	}
 	p.names = map[string]string{"j": id, "A": id, "a": "0", "u": login, "x": p.spec.Sbatch.Name}
-	result, err := e.enterTask(j.name, 0, "result")
+	result, err := e.connect(j.name, 0, "result")
 	if err != nil {
 		return 0, err
 	}
@@ -104,7 +105,11 @@ func (e *Env) runInNewJob(interrupted, ended context.Context, p *stepPlan, j sub
 	}
 	// Once the job has ended, sacct shows its result. If it has ended for another cause, that is worth telling.
 	_, _ = fmt.Fprintln(result, status)
-	retry.Sleep(ended, dc.OpTimeout)
+	select {
+	case <-ended.Done():
+	case <-interrupted.Done():
+	case <-time.After(resumeTimeout): // the status may have to wait for a daemon
+	}
 	own := fmt.Sprintf("exit %d: exit status %[1]d", status)
 	if how := context.Cause(ended); how != nil && status != 0 && !strings.HasSuffix(how.Error(), own) {
 		e.report(how)
@@ -116,7 +121,18 @@ func (e *Env) runInNewJob(interrupted, ended context.Context, p *stepPlan, j sub
 func (e *Env) openTerminal(interrupted context.Context, p *stepPlan) (status int, err error) {
 	mount, _ := e.Mount() // it has been found
 	args := append([]string{"terminal", mount, p.chdir, strings.Join(p.hosts, ",")}, p.argv...)
-	return e.Terminal(interrupted, p.job, helperCommand(args...))
+	var l link
+	_, err = chans.Await(interrupted, 0, func() (err error) {
+		l, err = e.detach(p.job, 0, "pty")
+		return err
+	})
+	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
+		return 0, err
+	}
+	if l != nil {
+		defer l.Close()
+	}
+	return e.Terminal(interrupted, p.job, helperCommand(args...), l)
 }
 
 // awaitAllocation gives the step all of a job, once that runs.

@@ -115,12 +115,22 @@ func (l *sessionLink) receive() error {
 		_, _ = l.e.Stderr.Write(out.Stderr)
 	case out.Exit == nil:
 		l.unread.Write(out.Stdout)
-	case *out.Exit == 0:
-		return io.EOF
 	default:
-		return fmt.Errorf("srun ended there with status %d", *out.Exit)
+		return helperEnd(int(*out.Exit))
 	}
 	return nil
+}
+
+// A helperFailure is the exit status of a helper in another task.
+type helperFailure int
+
+func (f helperFailure) Error() string { return fmt.Sprint("srun ended there with status ", int(f)) }
+
+func helperEnd(status int) error {
+	if status == 0 {
+		return io.EOF
+	}
+	return helperFailure(status)
 }
 
 func (l *sessionLink) Write(b []byte) (n int, _ error) {
@@ -128,7 +138,7 @@ func (l *sessionLink) Write(b []byte) (n int, _ error) {
 		select {
 		case l.window <- struct{}{}:
 		case <-l.ended:
-			return n, io.ErrClosedPipe
+			return n, l.err
 		}
 		part := b[n:min(len(b), n+2*chunkBytes)]
 		if err := json.NewEncoder(l.file).Encode(&session.Input{Stdin: part}); err != nil {
@@ -143,7 +153,7 @@ func (l *sessionLink) Close() error { return l.file.Close() }
 
 // runHelper runs a helper that takes no input in a task, and waits for its end.
 func (e *Env) runHelper(job string, task int, args ...string) error {
-	l, err := e.enterTask(job, task, args...)
+	l, err := e.connect(job, task, args...)
 	if err != nil {
 		return err
 	}

@@ -156,7 +156,7 @@ func (s *step) converse(h *helper) (err error) {
 	if h.node == s.local {
 		l, err = s.e.startHelper("step")
 	} else {
-		l, err = s.e.enterTask(s.job, h.node, "step")
+		l, err = s.e.connect(s.job, h.node, "step")
 	}
 	if err != nil {
 		return err
@@ -244,7 +244,7 @@ func (s *step) handle(ev event) {
 		s.abort(ev.err)
 	case ev.ended && h.running > 0:
 		if s.lost = append(s.lost, h); h.err == io.EOF {
-			h.err = errors.New("srun has ended there")
+			h.err = errHelperGone
 		}
 		s.e.report(fmt.Errorf("the step has failed on node %s: %v", h.name, h.err))
 		s.status = max(s.status, 1)
