@@ -58,7 +58,8 @@ type round struct {
 	claims  map[uint64][]Claim
 	claimed bitmap
 	packer  packer
-	// outOfTurn: a version other than the latest was served. Somebody who was turned away may preempt what this plan places.
+	// outOfTurn: a version other than the latest was served. Somebody who was turned away may preempt what this
+	// plan places.
 	outOfTurn bool
 	diskByUse map[diskUse]*disk
 	postponed []turn             // not yet back in the queue

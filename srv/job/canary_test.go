@@ -33,7 +33,8 @@ func TestAnOldTaskThatStartsAgainHasTheLastPeersOfItsKind(t *testing.T) {
 			old.Abort()
 			c.within(time.Minute, "it starts again", func() bool { return cmp.Or(c.process("db/1"), old) != old })
 			task := c.process("db/1").task
-			if got := cmp.Or(task.Peers, task.Spec.Peers()).Accept; !task.Spec.ExposeAll || !slices.Equal(got, next.want) {
+			got := cmp.Or(task.Peers, task.Spec.Peers()).Accept
+			if !task.Spec.ExposeAll || !slices.Equal(got, next.want) {
 				c.t.Errorf("%s: it accepts %q, want %q", name, got, next.want)
 			}
 		})

@@ -119,6 +119,11 @@ func (b *set) newDriver(env *tree.Env) (*driver.Driver, error) {
 	return driver.New(cfg)
 }
 
+// StoredVolumes is [driver.StoredVolumes], for a recovery, in which no tree may be open.
+func StoredVolumes(nodeDir string) (labelled, unlabelled []*work.LocalVolume, _ error) {
+	return driver.StoredVolumes(nodeDir)
+}
+
 func guestOf(t *driver.Task) *synth.Guest {
 	g := &synth.Guest{
 		Job: t.Job, UID: t.Owner.Uid, GID: t.Owner.Gid, Groups: t.Owner.Groups, Grants: t.Spec.Mounts, Via: t.Via,

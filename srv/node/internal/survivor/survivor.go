@@ -13,11 +13,11 @@ import (
 	"time"
 
 	"missingos/consensus"
-	"missingos/scheduler/driver"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/pki"
 	"missingos/srv/recovery/recoverypb"
+	"missingos/srv/tree/builtin"
 	"missingos/storage"
 	metamachine "missingos/storage/machine/meta"
 )
@@ -109,7 +109,7 @@ func (s *Survivor) Survey(ctx context.Context) (*recoverypb.SurveyReply, error) 
 	if reply.Rules, err = savedRules(s.cfg.Dir); err != nil {
 		return nil, err
 	}
-	if reply.Volumes, reply.UnlabelledVolumes, err = driver.StoredVolumes(s.cfg.Dir); err != nil {
+	if reply.Volumes, reply.UnlabelledVolumes, err = builtin.StoredVolumes(s.cfg.Dir); err != nil {
 		return nil, dc.Wrap(err, "list local volumes", s.cfg.Dir)
 	}
 	for _, g := range groups {
