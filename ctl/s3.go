@@ -24,9 +24,10 @@ exec dc-s3 --mount "$DC_ROOT" --address "$DC_ADDRESS" --port "$PORT_%[3]s" --nam
 var hostForm = regexp.MustCompile(`^[A-Za-z0-9.:-]+$`)
 
 type s3Options struct {
-	port  int
-	noTLS bool
-	names []string
+	port    int
+	noTLS   bool
+	names   []string
+	domains []string
 
 	md5UpToBytes uint64
 }
@@ -38,7 +39,7 @@ func s3Commands() []*Command {
 			Long: "A bucket is a directory of /dc/data/s3. The command waits until the endpoint is ready, and prints " +
 				"its URLs. Run it again to change the flags. It needs root, in mode enforce with an administrator's " +
 				"login. See dc-s3(7).",
-			Example: "dcctl s3 start\ndcctl s3 start --port 443 --name s3.example.com",
+			Example: "dcctl s3 start\ndcctl s3 start --port 443 --domain s3.example.com",
 			Flags:   s3Flags,
 			Run:     s3Run(0, startS3),
 		},
@@ -88,14 +89,17 @@ func s3Flags(fs *flag.FlagSet) any {
 		}
 		return err
 	})
-	const nameUsage = "a further `host` name or address, for the certificate and for BUCKET.HOST; may be repeated"
-	fs.Func("name", nameUsage, func(name string) error {
-		if !hostForm.MatchString(name) {
-			return errors.New("not a host name or an address")
+	addTo := func(names *[]string) func(string) error {
+		return func(name string) error {
+			if !hostForm.MatchString(name) {
+				return errors.New("not a host name or an address")
+			}
+			*names = append(*names, name)
+			return nil
 		}
-		o.names = append(o.names, name)
-		return nil
-	})
+	}
+	fs.Func("name", "a further `host` name or address for the certificate; may be repeated", addTo(&o.names))
+	fs.Func("domain", "like --name, and BUCKET.`HOST` is always that bucket", addTo(&o.domains))
 	return o
 }
 
@@ -106,6 +110,9 @@ func (o *s3Options) spec() string {
 	}
 	for _, name := range o.names {
 		flags += " --name=" + name
+	}
+	for _, name := range o.domains {
+		flags += " --domain=" + name
 	}
 	if o.md5UpToBytes > 0 {
 		flags += fmt.Sprint(" --md5-up-to=", o.md5UpToBytes)

@@ -27,12 +27,16 @@ var version = "unknown" // set by the Makefile
 func main() {
 	hostname, _ := os.Hostname()
 	cfg := gateway.Config{
-		Hosts: []string{"s3.svc.dc"}, MachineNames: []string{"localhost", hostname},
+		Hosts: []string{"s3.svc.dc"}, OtherNames: []string{"localhost", hostname},
 		Log: slog.New(slog.NewTextHandler(os.Stderr, nil)),
 	}
 	flag.StringVar(&cfg.Mount, "mount", "/dc", "`directory` where /dc is mounted")
 	flag.BoolVar(&cfg.NoTLS, "no-tls", false, "serve plain HTTP")
 	flag.Func("name", "a further `host` name or address of the endpoint; may be repeated", func(name string) error {
+		cfg.OtherNames = append(cfg.OtherNames, name)
+		return nil
+	})
+	flag.Func("domain", "a `host` name below which all names are buckets; may be repeated", func(name string) error {
 		cfg.Hosts = append(cfg.Hosts, name)
 		return nil
 	})

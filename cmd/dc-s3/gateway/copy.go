@@ -115,6 +115,10 @@ func (r *request) openSource(header string, conditions backend.PreConditions) (*
 		}
 	}
 	o, err := r.openObject(bucket, key)
+	if err == nil && o.unverified != "" { // the copy would lack its checksum and some metadata for good
+		o.Close()
+		o, err = r.openHashed(bucket, key, maxPutBytes)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -31,8 +31,10 @@ func (r *request) refresh(o *object, upToBytes int64) error {
 	if etag != o.ETag {
 		o.Checksum, o.Upload = checksum{}, nil
 		// rclone and s3cmd would believe these rather than the ETag and the time.
-		for _, name := range []string{"md5chksum", "mtime", "s3cmd-attrs"} {
-			delete(o.Metadata, name)
+		delete(o.Metadata, "md5chksum")
+		delete(o.Metadata, "s3cmd-attrs")
+		if o.unverified == "" || !strings.HasPrefix(o.Stamp, formatStamp(o.st.Size, o.st.Mtim.Nano(), "")) {
+			delete(o.Metadata, "mtime")
 		}
 	}
 	o.digest = digest{etag, stamp}

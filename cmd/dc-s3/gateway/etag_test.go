@@ -64,6 +64,14 @@ func TestALargeObjectKeepsItsETagWhenItIsCopiedOrTouched(t *testing.T) {
 	r.equal(r.want("200", "HEAD", "/k", "", "If-Match: "+meanwhile).header.Get("ETag"), meanwhile)
 }
 
+func TestACopyOfALargeObjectThatWasTouchedKeepsItsMetadata(t *testing.T) {
+	r := newRig(t)
+	r.want("200", "PUT", "/k", strings.Repeat("x", largeBytes), "X-Amz-Meta-S3cmd-Attrs: mode:33261")
+	r.must(os.Chtimes(r.path("k"), time.Time{}, time.Unix(1, 0)))
+	r.want("200", "PUT", "/c", "", "X-Amz-Copy-Source: bucket/k")
+	r.equal(r.want("200", "HEAD", "/c", "").header.Get("X-Amz-Meta-S3cmd-Attrs"), "mode:33261")
+}
+
 // Without a length or chunks, the death of the endpoint would look like the end of a successful reply.
 func TestASlowReplyShowsWhereItEnds(t *testing.T) {
 	r := newRig(t).anotherServer(func(s *store) { s.progressEvery = time.Millisecond })

@@ -60,7 +60,7 @@ func (r rig) anotherServer(adjust ...func(*store)) *rig {
 	}
 	server, err := newServer(Config{
 		Mount: r.state.Mount, Log: slog.Default(),
-		Hosts: []string{"127.0.0.1", "s3.example", "west.s3.example"}, MachineNames: []string{"localhost"},
+		Hosts: []string{"127.0.0.1", "s3.example", "west.s3.example"}, OtherNames: []string{"localhost"},
 	}, s)
 	r.must(err)
 	ctx, stop := context.WithCancel(context.Background())

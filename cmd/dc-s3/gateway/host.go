@@ -25,7 +25,8 @@ import (
 const signedPathKey = "original-uri-path"
 
 var errTwoBuckets = apiError(http.StatusBadRequest, "InvalidRequest", "Both the host name and the path begin with a "+
-	"bucket. Give the host name of the endpoint's URL to `dcctl s3 start --name`.")
+	"bucket. Give the host name of the endpoint's URL to `dcctl s3 start`, with `--name` if clients "+
+	"have the bucket in the path, and otherwise with `--domain`.")
 
 // hostNames are in the form of plainHost, the longest first.
 type hostNames []string
@@ -56,8 +57,8 @@ func (names hostNames) bucketIn(host string) string {
 }
 
 func (cfg Config) certifiedNames() []string {
-	all := slices.Concat(cfg.Hosts, cfg.MachineNames)
-	for _, name := range newHostNames(all) {
+	all := slices.Concat(cfg.Hosts, cfg.OtherNames)
+	for _, name := range newHostNames(cfg.Hosts) {
 		all = append(all, "*."+name)
 	}
 	return all
@@ -66,13 +67,13 @@ func (cfg Config) certifiedNames() []string {
 // hostBucket gives the bucket in the host name of a request, or "" if the path has it.
 func (s *Server) hostBucket(req *fasthttp.Request) (string, s3err.S3Error) {
 	host := plainHost(string(req.Header.Host()))
-	if slices.Contains(s.names, host) || slices.Contains(s.machineNames, host) {
+	if slices.Contains(s.names, host) || slices.Contains(s.otherNames, host) {
 		return "", nil
 	}
 	if bucket := s.names.bucketIn(host); bucket != "" {
 		return bucket, nil
 	}
-	bucket := s.machineNames.bucketIn(host)
+	bucket := s.otherNames.bucketIn(host)
 	if bucket == "" {
 		return "", nil
 	}

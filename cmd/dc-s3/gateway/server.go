@@ -38,8 +38,8 @@ type Config struct {
 	Log   *slog.Logger
 	// ShutOut, if set, is called when the process may no longer open its own files, as on a new mount.
 	ShutOut func()
-	// MachineNames are in the certificate too. A name below one of them may be a bucket's, or a proxy's.
-	MachineNames []string
+	// OtherNames are in the certificate too. A name below one of them may be a bucket's, or a proxy's.
+	OtherNames []string
 	// MD5UpToBytes is the size up to which a file that was written through the mount is hashed. Default: 32 MiB.
 	MD5UpToBytes int64
 }
@@ -50,7 +50,7 @@ type Server struct {
 	app   *fiber.App
 	tls   *tls.Config // nil for plain HTTP
 
-	names, machineNames hostNames
+	names, otherNames hostNames
 
 	limiter fiber.Handler           // of the requests of all regions
 	usual   fasthttp.RequestHandler // for the default region
@@ -69,7 +69,7 @@ func newServer(cfg Config, s *store) (*Server, error) {
 	}
 	s.hashedBytes = cmp.Or(cfg.MD5UpToBytes, s.hashedBytes)
 	server := &Server{
-		names: newHostNames(cfg.Hosts), machineNames: newHostNames(cfg.MachineNames),
+		names: newHostNames(cfg.Hosts), otherNames: newHostNames(cfg.OtherNames),
 		store: s, limiter: middlewares.RateLimiter(maxRequests, nil, nil),
 		regions: map[string]fasthttp.RequestHandler{},
 	}
