@@ -2,12 +2,11 @@ package ctl
 
 import (
 	"os"
-	"strconv"
 
 	"missingos/scheduler/jobspec"
 )
 
-// usedImages lists the images from which the project's jobs may start a task, also after one rollback.
+// usedImages lists the images from which the project's jobs may start a task, also after a rollback.
 func (p *composeProject) usedImages() (images []string, _ error) {
 	jobs, err := p.jobsOf(nil)
 	if err != nil {
@@ -19,11 +18,7 @@ func (p *composeProject) usedImages() (images []string, _ error) {
 			return nil, err
 		}
 		images = append(images, j.parsed.Image)
-		settled := j.Update == "done" && j.Outdated == 0
 		for _, v := range versions {
-			if number, _ := strconv.Atoi(v.Name()); settled && number < j.Version-1 {
-				continue
-			}
 			text, err := os.ReadFile(j.dir + "/versions/" + v.Name())
 			if err != nil {
 				return nil, err

@@ -39,10 +39,10 @@ func stepOf(steps []*composeStep, service string) *composeStep {
 
 func (c composeCall) rollAndPrint(ctx context.Context, p *composeProject, steps []*composeStep) error {
 	c.warnOfOneOffs(p, steps)
+	defer c.pruneImages(p)
 	if err := c.roll(ctx, p, steps); err != nil {
 		return err
 	}
-	c.pruneImages(p)
 	return c.printSteps(steps)
 }
 

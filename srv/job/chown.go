@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -98,6 +99,9 @@ func (s *Service) resubmit(
 		return nil, err
 	}
 	v := proto.CloneOf(was)
+	if by.UID != j.Owner.GetUid() && leaveImageClone(spec) {
+		v.Spec = spec.YAML()
+	}
 	v.ByRoot = was.ByRoot && s.cfg.byRoot(by.Principal, spec)
 	v.AnyLocal = was.AnyLocal && s.cfg.mayBeAnybody(by.Principal)
 	v.Delegation = v.Delegation.OrOwner(j.Owner)
@@ -120,6 +124,17 @@ func (s *Service) resubmit(
 		return sub, s.pinImage(dc.WithPrincipal(ctx, here(by.Principal)), sub, by, ref)
 	}
 	return sub, nil
+}
+
+// leaveImageClone gives a job of Compose its image's own path in place of a clone, which only its owner may read.
+func leaveImageClone(spec *jobspec.Spec) (changed bool) {
+	const variable = "DC_COMPOSE_IMAGE"
+	digest, original, _ := strings.Cut(spec.Env[variable], " ")
+	if !strings.HasPrefix(original, jobspec.DataPath) || !strings.Contains(spec.Image, "/images/"+digest) {
+		return false
+	}
+	spec.Image = original
+	return true
 }
 
 // admitOwner refuses a user who could not submit a job's spec, or with whom the job would lose its data.

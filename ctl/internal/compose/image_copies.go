@@ -24,7 +24,7 @@ import (
 
 const (
 	imagesDir = "images"
-	// imageVariable has the digest of such an image, and its name in the Compose file.
+	// imageVariable has the digest of such an image, and its name in the Compose file. srv/job/chown.go reads it too.
 	imageVariable = "DC_COMPOSE_IMAGE"
 )
 
@@ -96,15 +96,28 @@ func (s *Store) cloneImage(name, file, tag string) (digest string, err error) {
 	if digest, err = s.digestImage(name, clone, tag); err != nil {
 		return "", err
 	}
-	// An earlier clone with this digest may be that of an upload which lacked layers.
+	// Of two clones with one digest, the smaller may be that of an upload which lacked layers.
 	flags := uint(unix.RENAME_NOREPLACE)
 	if exists(dir + "/" + digest) {
+		if treeBytes(s.Local(clone)) < treeBytes(dir+"/"+digest) {
+			return digest, nil
+		}
 		flags = unix.RENAME_EXCHANGE
 	}
 	for err = unix.EINTR; err == unix.EINTR; {
 		err = unix.Renameat2(unix.AT_FDCWD, s.Local(clone), unix.AT_FDCWD, dir+"/"+digest, flags)
 	}
 	return digest, err
+}
+
+func treeBytes(top string) (sum int64) {
+	_ = filepath.Walk(top, func(_ string, info fs.FileInfo, err error) error { // what cannot be read does not count
+		if err == nil && info.Mode().IsRegular() {
+			sum += info.Size()
+		}
+		return nil
+	})
+	return sum
 }
 
 // checkClonable refuses a directory whose clone would be another image.
