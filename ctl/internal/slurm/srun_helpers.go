@@ -123,13 +123,20 @@ func (e *Env) persist(ctx context.Context, name string, use func(*os.File) error
 		return err
 	}
 	_, err = chans.Await(ctx, 0, func() error {
+		mounted := time.Now()
 		for pause := (retry.Backoff{First: 100 * time.Millisecond, Max: 2 * time.Second}); ; {
 			f, err := os.Open(path)
 			if err == nil {
 				err = use(f)
 				f.Close()
 			}
-			if err == nil || err == errJobEnded || isRefusal(err) || !pause.Wait(ctx) {
+			final := isRefusal(err)
+			if e.mayLackMount(err, path) {
+				final = time.Since(mounted) > resumeTimeout
+			} else {
+				mounted = time.Now()
+			}
+			if err == nil || err == errJobEnded || final || !pause.Wait(ctx) {
 				return e.explain(err)
 			}
 		}
@@ -140,6 +147,17 @@ func (e *Env) persist(ctx context.Context, name string, use func(*os.File) error
 // isRefusal tells an error that waiting does not cure.
 func isRefusal(err error) bool {
 	return errors.Is(err, os.ErrPermission) || errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.EBUSY)
+}
+
+// mayLackMount tells whether a path was not found only because /dc was not mounted, as between a stop and a start.
+func (e *Env) mayLackMount(err error, path string) bool {
+	if !errors.Is(err, os.ErrNotExist) {
+		return false
+	}
+	jobs, _ := e.path()
+	_, unmounted := os.Stat(jobs)
+	_, missing := os.Stat(path) // it may be back by now
+	return unmounted != nil || missing == nil
 }
 
 // holdNode keeps a task running until task 0 has ended for good. Signals for the job's script are not for it.

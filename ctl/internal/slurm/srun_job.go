@@ -52,7 +52,8 @@ func (e *Env) runAsJob(interrupted context.Context, p *stepPlan, use jobUse) err
 	if err != nil {
 		return fmt.Errorf("%s: %w", "Unable to allocate resources", err)
 	}
-	defer e.watcher.add(linkAddress{Job: j.name})()
+	release := e.watcher.add(linkAddress{Job: j.name})
+	defer func() { release() }()
 	ended, end := context.WithCancelCause(context.WithoutCancel(interrupted))
 	defer end(nil)
 	go func() { end(e.awaitEnd(ended, j)) }()
@@ -63,6 +64,7 @@ func (e *Env) runAsJob(interrupted context.Context, p *stepPlan, use jobUse) err
 		_, failed := chans.Await(bounded, 0, func() error { return e.control(j.name, "stop") })
 		if failed != nil {
 			e.warnf("job %d could not be stopped: %v", j.id, failed)
+			release = func() {} // so the watcher tries again
 		}
 	}
 	if errors.Is(err, errJobEnded) {
@@ -94,8 +96,12 @@ func (e *Env) runInNewJob(interrupted, ended context.Context, p *stepPlan, j sub
 		login = u.Username
 	}
 	p.names = map[string]string{"j": id, "A": id, "a": "0", "u": login, "x": p.spec.Sbatch.Name}
-	result, err := e.connect(j.name, 0, "result")
-	if err != nil {
+	var result link
+	_, err := chans.Await(interrupted, 0, func() (err error) {
+		result, err = e.connect(j.name, 0, "result")
+		return err
+	})
+	if err = cmp.Or(err, interrupted.Err()); err != nil {
 		return 0, err
 	}
 	defer result.Close()

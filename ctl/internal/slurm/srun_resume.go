@@ -54,7 +54,10 @@ func (e *Env) connect(job string, task int, verb ...string) (link, error) {
 func (e *Env) detach(job string, task int, verb ...string) (link, error) {
 	at := linkAddress{Job: job, Task: task}
 	var conn link
-	err := e.insist(context.Background(), at, isRefusal, func() (err error) {
+	final := func(err error) bool { // knownGone tells a missing task from a missing mount
+		return isDenied(err) || errors.Is(err, unix.EBUSY) || errors.Is(err, errors.ErrUnsupported)
+	}
+	err := e.insist(context.Background(), at, final, func() (err error) {
 		at.ID = rand.Text() // the helper of a failed attempt has got no packet, and so does nothing
 		conn, err = e.openRelay(at, verb...)
 		return err
