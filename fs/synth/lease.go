@@ -51,6 +51,9 @@ func (o *Opener) checkLease(thread uint32) error {
 	if o.lease != nil {
 		return o.lease.check()
 	}
+	if o.taskKnown { // each look reads /proc
+		thread = 0
+	}
 	return o.door.checkLease(thread, o.changes)
 }
 

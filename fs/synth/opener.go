@@ -21,8 +21,9 @@ type Opener struct {
 	check  func(context.Context) error
 	last   atomic.Pointer[verdict]
 
-	changes dc.Right // dc.MayWrite if the handle needs the lease of its task
-	lease   hostLease
+	changes   dc.Right // dc.MayWrite if the handle needs the lease of its task
+	lease     hostLease
+	taskKnown bool // lease was looked for with the thread that opened the file
 
 	// What the open has read from /proc. The process may have ended by the time that the handle is resumed.
 	groups atomic.Pointer[[]uint32]

@@ -215,6 +215,7 @@ func (s *Server) mayOpen(ctx context.Context, t target, flags uint32) (*Opener, 
 	})
 	if err == nil {
 		o.changes, o.lease = changes, s.door.hostLease(threadOf(ctx), changes)
+		o.taskKnown = !resumes
 	}
 	if err == nil && t.Node != nil && !resumes {
 		err = checkMode(ctx, "open", t, want)

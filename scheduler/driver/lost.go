@@ -66,10 +66,10 @@ func (p *Process) killLost() {
 // AnyHostTask tells whether a task without a sandbox runs.
 func (d *Driver) AnyHostTask() bool { return d.unsandboxed.Load() > 0 }
 
-// HostAttempt is the attempt of [Driver.HostTask], or nil.
+// HostAttempt is the attempt of [Driver.HostTask], also for a thread of another user, or nil.
 func (d *Driver) HostAttempt(pid uint32) *work.Attempt {
-	if t := d.HostTask(pid, func(*Task) bool { return true }); t != nil {
-		return t.Attempt
+	if p := taskOfThread(pid, d.hostTasks(func(*Task) bool { return true }), true); p != nil {
+		return p.Task().Attempt
 	}
 	return nil
 }
