@@ -17,6 +17,8 @@ import (
 const (
 	// maxSharedPage is how many shared blocks and inodes a page names. It takes further ones to be freed.
 	maxSharedPage = 16_384
+	// maxDivided is about how many extents of a file other groups are asked. They are taken to share no further ones.
+	maxDivided = 1 << 20
 	// allParts is the sum of all parts of something, less what rounding can lose.
 	allParts = 1 - 1e-9
 	// openPrefix and a number are the key by which a page names a file that it has left out because it is open. That has
@@ -57,10 +59,8 @@ func (c *collector) reclaimable(ctx context.Context, stops []*dcpb.DataStop) (*d
 		return nil, err
 	}
 	shared := map[string]*dcpb.DataSharedSpace{}
-	count := func() (err error) {
-		if split {
-			err = c.divideAmongGroups(ctx, refs)
-		}
+	count := func() error {
+		err := c.divideAmongGroups(ctx, refs)
 		for _, ref := range refs {
 			out.Bytes += addReference(shared, ref)
 		}
@@ -84,10 +84,10 @@ func (c *collector) reclaimable(ctx context.Context, stops []*dcpb.DataStop) (*d
 		}
 		err = c.r.Local(func(rd storage.Reader) error {
 			for ref := range data.References(rd, ino, review.Within) {
-				if refs = append(refs, ref); !split {
-					_ = count() // it asks nobody
-				} else if len(refs) == maxSharedPage { // enough to tell whether the file frees space
-					break
+				if split && len(refs) < maxDivided {
+					refs = append(refs, ref)
+				} else {
+					out.Bytes += addReference(shared, ref)
 				}
 			}
 			return ctx.Err()
@@ -120,12 +120,17 @@ func (c *collector) divideAmongGroups(ctx context.Context, refs []data.Reference
 		return nil
 	}
 	for some := range slices.Chunk(refs, dc.MaxScanPage) {
+		if c.unlocated != nil {
+			return c.unlocated
+		}
 		ids := make([]file.BlockID, len(some))
 		for i, ref := range some {
 			ids[i], _ = file.ParseBlockID([]byte(ref.Key)) // the key of an inode gives an id that no group knows
 		}
-		lists, err := groups.LocateByGroup(asSystem(ctx), ids)
-		if err != nil {
+		bounded, cancel := context.WithTimeout(asSystem(ctx), askTimeout)
+		lists, err := groups.LocateByGroup(bounded, ids)
+		if cancel(); err != nil {
+			c.unlocated = err
 			return err
 		}
 		for i := range some {

@@ -89,6 +89,8 @@ type collector struct {
 	r      replica.Replica
 	later  *unreviewed
 	inside map[snapshotDir]bool
+
+	unlocated error // why divideAmongGroups has failed; it does not wait again
 }
 
 type snapshotDir struct {
