@@ -42,10 +42,11 @@ func Below(ctx context.Context, env *tree.Env, top file.Ino) error {
 		}
 		ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
 		defer cancel()
-		err = env.Client.Query(ctx, g, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
+		ask := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
 			reply, err = syncpb.NewTreeClient(cc).Sync(ctx, &syncpb.SyncRequest{Header: h, Id: id, Top: uint64(top)})
 			return err
-		})
+		}
+		err = env.Client.Query(ctx, g, ask)
 		return reply, err
 	})
 }
