@@ -167,7 +167,7 @@ print(len(got), set(got) == {b"go\n"})`, n)
 		out, err := shell(t, dir, "python3 -c '"+strings.ReplaceAll(script, "'", `'\''`)+"'")
 		done <- fmt.Sprint(strings.TrimSpace(out), " ", err)
 	}()
-	for some := 100; some < n; some += 100 { // each step has its own deadline, since threads start slowly under load
+	for some := 10; some < n; some += 10 { // each step has its own deadline, since threads start slowly under load
 		until(t, fmt.Sprint(some, " readers"), func() bool { return int(f.readers.Load()) >= some })
 	}
 	until(t, "a thousand readers", func() bool { return f.readers.Load() == n })

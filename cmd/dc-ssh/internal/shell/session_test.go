@@ -85,8 +85,9 @@ func TestSignalsReachTheCommand(t *testing.T) {
 	k.diesOf(s, "USR1")
 
 	s = must(client.NewSession())
-	k.up(s, "yes")
+	_, rest := k.up(s, "yes")
 	must(s.SendRequest(link.EndOfWrite, false, nil))
+	rest() // as OpenSSH does, since the output may have filled the window
 	k.diesOf(s, "PIPE")
 }
 
