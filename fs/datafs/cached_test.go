@@ -75,6 +75,16 @@ func openAgain(t *testing.T, path string, flags int) int {
 	return open(t, path, flags, 0)
 }
 
+// startDroppers has each connection drop pages once. The thread for that begins by closing its copies of the test's
+// descriptors, which takes seconds once hundreds are open.
+func (n *cachingNode) startDroppers(t *testing.T) {
+	write(t, n.other+"/first", pattern(cachedBytes))
+	for _, r := range n.readers() {
+		n.warm(t, openAgain(t, r.dir+"/first", r.flags))
+	}
+	writeAt(t, n.other+"/first", "changed", 0)
+}
+
 // warm returns when a descriptor is read from the kernel's pages, without any request.
 func (n *cachingNode) warm(t *testing.T, fd int) {
 	t.Helper()
@@ -147,6 +157,7 @@ func TestCachedHandlesSeeEachChangeAtOnce(t *testing.T) {
 		maps bool // the kernel makes no check
 		run  func(*testing.T) (got, want string)
 	}
+	n.startDroppers(t)
 	var cells []cell
 	for _, r := range n.readers() {
 		for writer, dir := range n.writers() {
@@ -183,11 +194,13 @@ func TestCachedHandlesSeeEachChangeAtOnce(t *testing.T) {
 		})
 	}
 	// A change waits only a second for a mapping, so those take turns. The others wait together, with their
-	// attributes cached again.
+	// attributes cached again, in a number whose pages a busy machine drops within dc.OpTimeout.
 	var all sync.WaitGroup
+	running := make(chan struct{}, 24)
 	for _, c := range cells {
 		if !c.maps {
-			all.Go(func() { content(c.fd); compare(c) })
+			running <- struct{}{}
+			all.Go(func() { content(c.fd); compare(c); <-running })
 		}
 	}
 	all.Wait()
