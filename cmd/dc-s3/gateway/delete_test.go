@@ -11,7 +11,7 @@ import (
 
 func TestAnEmptiedPrefixGoesInASharedBucket(t *testing.T) {
 	if need.Program(t, "setfacl"); os.Geteuid() != 0 {
-		t.Skip("giving directories to another user needs root")
+		need.Missing(t, "root")
 	}
 	r := newRig(t)
 	run := func(command string) {
