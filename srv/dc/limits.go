@@ -2,7 +2,7 @@ package dc
 
 import "time"
 
-// Limits. Each has a line in docs/limits.md and a clear error when it is reached.
+// Limits. Each that a user or an operator can reach has a row in docs/limits.md, and a clear error.
 const (
 	KiB = 1 << 10
 	MiB = 1 << 20
@@ -54,7 +54,7 @@ const (
 	MaxLockMove       = 128       // files that the rename of a directory moves
 	MaxLockHistory    = 100_000   // revisions kept for watchers; older ones are compacted
 	MaxLockHistoryB   = 256 * MiB // and their bytes
-	MaxLockWatchers   = 4096      // watches open on one node
+	MaxLockWatchers   = 4096      // watches open at the leader
 	MaxLockDelay      = 60 * time.Second
 	LockDelay         = time.Second // the default: how long a lock lost with its session stays free
 	LockSessionMargin = time.Second // a node stops trusting its session this long before the leader may end it
@@ -137,7 +137,8 @@ const (
 	LongestShortLease = 50 * time.Millisecond
 	// MaxShortLeases is how many such answers a node keeps.
 	MaxShortLeases = 1024
-	// SmallValueBytes is the size up to which a value is fetched together with its attributes.
+	// SmallValueBytes is the size up to which a value is fetched together with its attributes. An open and a read
+	// within one ShortLease then take one call to the leader.
 	SmallValueBytes = 4 * KiB
 
 	// ReplacePause is how long readers of a row or lock file wait for the next write, or the close, of its replacer.

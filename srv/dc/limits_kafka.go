@@ -6,7 +6,7 @@ import "time"
 const (
 	MaxKafkaConnections   = 10_000
 	MaxKafkaBurstBytes    = 100 * MiB // of a request to produce
-	MaxKafkaProduceBytes  = 16 * MiB  // of its batches that are published at the same time
+	MaxKafkaProduceBytes  = 16 * MiB  // of its batches that are published at the same time; the others wait
 	MaxKafkaRequestBytes  = MiB       // of any other request
 	MaxKafkaLoginBytes    = 8 * KiB   // of a request of a caller who is not known yet
 	MaxKafkaRequestMemory = 256 * MiB // of all larger requests together; further ones wait

@@ -6,7 +6,7 @@ const (
 	MaxKeyLeases       = 100_000
 	MinKeyLeaseSeconds = 2             // a shorter time to live is raised to this, as in etcd
 	MaxKeyLeaseSeconds = 9_000_000_000 // as in etcd
-	MaxKeyRenewals     = 1024          // leases that one call renews
+	MaxKeyRenewals     = 1024          // leases that one call renews; the others take the next call
 )
 
 // Limits of etcd's watches.

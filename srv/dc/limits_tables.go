@@ -6,7 +6,7 @@ import "time"
 const (
 	// MaxKVChangeEntries bounds the index entries for the arrays of one transaction or rename, and so its duration.
 	MaxKVChangeEntries = 1 << 18
-	// MaxKVLoadEntries bounds the index entries that one batch of a load adds and removes.
+	// MaxKVLoadEntries bounds the index entries that one batch of a load adds and removes. A larger one is divided.
 	MaxKVLoadEntries = 1 << 16
 	// KVIndexQuotaFactor is how many times a table's quota the entries of its JSON indexes may take in one group.
 	KVIndexQuotaFactor = 8

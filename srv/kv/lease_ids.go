@@ -17,7 +17,8 @@ const (
 	// expiryLease is needed by what KVExpire can change, since that command names no keys.
 	expiryLease leaseID = 4
 
-	// maxLeaseDepth is how many components the key of a leased row or directory can have.
+	// maxLeaseDepth is how many components the key of a leased row or directory can have. Reads of a deeper one ask
+	// the leader.
 	maxLeaseDepth = 16
 )
 

@@ -48,6 +48,7 @@ func (s *Service) TaskEnded(t Task, used time.Duration) {
 }
 
 // maxEndedTasks bounds those that wait for the next observation, which does not come while the disk hangs.
+// What further tasks used since their last sample is not counted.
 const maxEndedTasks = 1 << 20
 
 type endedTask struct {

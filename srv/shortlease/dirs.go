@@ -15,7 +15,7 @@ import (
 const (
 	// MaxDirLease is the longest lease, and so the longest that a change waits.
 	MaxDirLease = time.Second
-	// MaxDirs is how many directories of one group can be leased at a time.
+	// MaxDirs is how many directories of one group can be leased at a time. Others are slower to use.
 	MaxDirs = 4096
 	// idleAfter is how long after the end of its last lease a directory counts as no longer in use.
 	idleAfter = 250 * time.Millisecond

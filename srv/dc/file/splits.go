@@ -16,7 +16,8 @@ const MaxSlots = 1 << 16
 const usedSeqBits = 46
 
 // MaxDelegatedSeq is the sequence number from which a group gives no delegations. Each takes MaxDelegated numbers.
-// That leaves four trillion for files.
+// That allows about a billion delegations, after which changes are committed at once, and leaves four trillion
+// numbers for files.
 const MaxDelegatedSeq = 1<<usedSeqBits - 1<<42
 
 // Seq returns the sequence number of i, which grows with each inode that a group creates.

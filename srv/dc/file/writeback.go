@@ -15,7 +15,8 @@ const (
 	MaxWorkerDelegations = 4
 	// WritebackBatchRows is the number of written rows with which a batch ends.
 	WritebackBatchRows = 2048
-	// MaxDelegated is how many inodes a node holds at a time, and how many numbers a delegation reserves.
+	// MaxDelegated is how many inodes a node holds at a time, and how many numbers a delegation reserves. A node
+	// that reaches it gives them back and starts again.
 	MaxDelegated = 65_536
 	// MaxDelegatedAhead is how many inodes one request gets without naming them.
 	MaxDelegatedAhead = 512

@@ -8,7 +8,9 @@ import (
 	"missingos/srv/dcpb"
 )
 
-const leasedBytes = 16 * dc.MiB // of the keys and values that are kept of one group
+// leasedBytes bounds the keys and values that are kept of one group, in at most about 32,000 rows. The least recently
+// used go first.
+const leasedBytes = 16 * dc.MiB
 
 // A Row is an answer about a row. It is never changed.
 type Row interface {
