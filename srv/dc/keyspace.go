@@ -5,13 +5,14 @@ const (
 	MaxKeySpacePathBytes  = 1024       // the directory, so that its path and an escaped key fit a row's key
 	MaxKeySpaceKeyBytes   = 4 * KiB    // one key
 	MaxKeySpaceValueBytes = 1536 * KiB // one value
-	MaxKeyRequestBytes    = MaxKeySpaceValueBytes + 64*KiB
-	MaxKeyTxnOps          = 128     // compares, or operations of one branch, counted through nesting as etcd does
-	MaxKeySpaceKeys       = 500_000 // of all key spaces, as the next
-	MaxKeySpaceBytes      = 1024 * MiB
-	MaxKeyChanges         = 10_000  // keys that one revision changes
-	MaxKeyChangeBytes     = 4 * MiB // their names, with their old and new values
-	MaxKeyRequestOps      = 4096    // compares and operations in all branches of a request
+	// MaxKeyRequestBytes bounds one request as it is stored in the log.
+	MaxKeyRequestBytes = MaxKeySpaceValueBytes + 64*KiB
+	MaxKeyTxnOps       = 128     // compares, or operations of one branch, counted through nesting as etcd does
+	MaxKeySpaceKeys    = 500_000 // of all key spaces, as the next
+	MaxKeySpaceBytes   = 1024 * MiB
+	MaxKeyChanges      = 10_000  // keys that one revision changes
+	MaxKeyChangeBytes  = 4 * MiB // their names, with their old and new values
+	MaxKeyRequestOps   = 4096    // compares and operations in all branches of a request
 
 	// The keys that one request reads, where each KiB of a value counts as another, and the bytes of its response. A
 	// request that also writes holds up the lock group, and gets less.

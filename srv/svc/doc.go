@@ -24,6 +24,7 @@ const (
 
 	// MaxEndpoints is how many endpoints of one service a node is told.
 	MaxEndpoints = 20_000
-	// MaxLookedUp is how many names a node without --dns follows for its sandboxes.
+	// MaxLookedUp is how many names a node without --dns follows for its sandboxes. The least recently used is
+	// dropped.
 	MaxLookedUp = 4096
 )

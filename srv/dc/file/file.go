@@ -233,7 +233,7 @@ type Extent struct {
 	Inline []byte
 }
 
-// MaxInlineCommitBytes bounds the inline extents that one commit makes.
+// MaxInlineCommitBytes bounds the inline extents that one commit makes. More data is synced as a block first.
 const MaxInlineCommitBytes = 64 * dc.KiB
 
 // End is the offset after the extent's last byte.
