@@ -83,6 +83,8 @@ type Brief struct {
 	Slurm  Slurm   `json:",omitzero"`
 	Docker *Docker `json:",omitempty"`
 
+	Devices *Devices `json:",omitempty"` // by CDI; GPUs is set only for those of a node without a spec
+
 	Contained bool   `json:",omitempty"`
 	RootID    uint32 `json:",omitempty"` // the host's id of the task's uid and gid 0; 0: no user namespace
 	DiskBytes int64  `json:",omitempty"` // the size of the file system for all that it writes; 0: the node's

@@ -1,0 +1,48 @@
+package shim
+
+import (
+	"slices"
+	"strconv"
+
+	specs "github.com/opencontainers/runtime-spec/specs-go"
+)
+
+// Devices are what the CDI specs of a node give a task, resolved when it starts (docs/design/devices.md). A sandbox has
+// each file at its own path, and the source of mount i at DeviceMountPath(i).
+type Devices struct {
+	Files  []DeviceFile  `json:",omitempty"`
+	Mounts []specs.Mount `json:",omitempty"` // bind mounts; their sources are paths of the host
+	Env    []string      `json:",omitempty"` // Brief.Env has them already; they override those of an image
+	Groups []uint32      `json:",omitempty"` // Brief.Groups has them already
+	// Hooks has only the kinds that run in a container's namespaces. They are safe only in a user namespace.
+	Hooks      specs.Hooks `json:",omitzero"`
+	LockMemory bool        `json:",omitempty"` // the task may lock any amount of its memory
+}
+
+// A DeviceFile is made in the sandbox's /dev.
+type DeviceFile struct {
+	Path   string
+	Mode   uint32 // the type and the permissions, as for mknod(2)
+	Number uint64
+}
+
+const deviceMountsPath = "/run/dc/devices"
+
+// DeviceMountPath is where a sandbox has the source of a mount of its devices.
+func DeviceMountPath(i int) string { return deviceMountsPath + "/" + strconv.Itoa(i) }
+
+// ContainerMounts give the files and mounts to a container that is started in the sandbox. They follow its mount of
+// /dev. d may be nil.
+func (d *Devices) ContainerMounts() (mounts []specs.Mount) {
+	if d == nil {
+		return nil
+	}
+	for _, f := range d.Files {
+		mounts = append(mounts, specs.Mount{Destination: f.Path, Type: "bind", Source: f.Path, Options: []string{"bind"}})
+	}
+	for i, m := range d.Mounts {
+		m.Source, m.Options = DeviceMountPath(i), slices.Clone(m.Options)
+		mounts = append(mounts, m)
+	}
+	return mounts
+}
