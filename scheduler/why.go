@@ -113,6 +113,10 @@ func (r *round) lack(a *ask) string {
 			say(before-left.count(), "that cannot have disks (no root, loop device or mkfs.ext4; see `dcctl doctor`)")
 			continue
 		}
+		if x == (jobspec.Constraint{Label: jobspec.NestedLabel, Op: "==", Value: "true"}) {
+			say(before-left.count(), "that do not run with `dcd run --nested-containers`")
+			continue
+		}
 		say(before-left.count(), "without %s", x)
 	}
 	if before := left.count(); a.untrusted {

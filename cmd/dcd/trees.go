@@ -16,6 +16,8 @@ func treeFlags(f *flags) *builtin.Settings {
 	webFlags(f, &s.Web)
 	f.StringVar(&s.Syslog, "syslog", "", "host:port at which to receive syslog messages, over UDP and TCP")
 	f.StringVar(&s.DNS, "dns", "", "host:port at which to answer DNS for NAME.svc.dc and NODE.node.dc")
+	f.BoolVar(&s.NestedContainers, "nested-containers", false,
+		"let tasks make user namespaces, as Apptainer does; it exposes more of the kernel")
 	f.Func("store", "a further disk for blocks, as DIR[,DIR...]; may be repeated", s.Disks.Add)
 	f.Func("cache", "disk space for blocks of other nodes; 0: none", func(text string) error {
 		size, err := units.ParseSize(text)

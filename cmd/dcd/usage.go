@@ -38,6 +38,7 @@ flags of join:
 flags of run:
   --peer HOST:PORT       another node's address, for when addresses have changed; may be repeated
   --no-mount             do not mount the tree
+  --nested-containers    let tasks make user namespaces, as Apptainer does; it exposes more of the kernel
   --poll=false           report every file as ready to poll(2), which makes Go programs open files faster
   --metrics HOST:PORT    serve Prometheus metrics at this address
   --pprof=false          do not serve Go profiles at /debug/pprof/ of the --metrics address

@@ -128,6 +128,10 @@ func (d *Driver) ContainmentGaps() (gaps []string) {
 		gaps = append(gaps, "tasks with disk cannot run, because there are no loop devices; run modprobe loop")
 	}
 	gaps = append(gaps, socketGaps(shim.LandlockABI())...)
+	if d.nests() && shim.LandlockABI() >= shim.SocketFilesABI {
+		gaps = append(gaps, "tasks without an image can reach the host's world-writable sockets "+
+			"outside /run and /tmp; make sure that there are none, or leave out --nested-containers")
+	}
 	if slices.ContainsFunc(d.Running(), func(p *Process) bool { return !p.Contained && !p.Task().Spec.Host }) {
 		gaps = append(gaps, "tasks that began in mode open are not contained; restart their jobs")
 	}

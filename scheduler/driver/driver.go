@@ -60,6 +60,8 @@ type Config struct {
 	Disks DiskConfig
 	// Cgroup is what Delegate returned: the v2 cgroup below which tasks run. By default they run below the root.
 	Cgroup string
+	// NestedContainers lets tasks without an image make user namespaces.
+	NestedContainers bool
 	// NoSandbox runs tasks as an ordinary user's daemon does.
 	NoSandbox bool
 	Log       *slog.Logger
@@ -192,10 +194,14 @@ func (d *Driver) Boot() string { return d.boot }
 // Labels say what it can run.
 func (d *Driver) Labels() map[string]string {
 	images := d.runtime != nil && d.runtimeFault() == ""
-	return map[string]string{
+	labels := map[string]string{
 		jobspec.SandboxLabel: strconv.FormatBool(d.sandbox), jobspec.ImagesLabel: strconv.FormatBool(images),
 		jobspec.DisksLabel: strconv.FormatBool(d.WhyNoDisks() == ""),
 	}
+	if d.nests() {
+		labels[jobspec.NestedLabel] = "true"
+	}
+	return labels
 }
 
 // Close leaves tasks running for the next daemon, but for those that hold locks. Nothing is to be started beside or after it.

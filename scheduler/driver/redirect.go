@@ -71,6 +71,9 @@ func (p *Process) redirect(root string, kept ...string) {
 		message := shellQuote("sbatch: error: cannot change to " + s.Workdir + "; the job starts in")
 		steps = append(steps, `{ [ $dc_cd = 0 ] || printf '%s %s\n' `+message+` "$PWD" >&2; }`)
 	}
+	if warning := p.nestingWarning(); warning != "" && s.FromSbatch() { // its user reads no task's status
+		steps = append(steps, "{ echo "+shellQuote("sbatch: warning: "+warning)+" >&2 || true; }")
+	}
 	if len(kept) > 0 {
 		p.Command = slices.Concat([]string{"/usr/bin/env"}, kept, p.Command)
 	}

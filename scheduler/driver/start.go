@@ -146,6 +146,7 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 	if err := cmp.Or(p.providePuller(), p.provideSlurm(), p.provideLogin(), p.contain(ctx)); err != nil {
 		return err
 	}
+	p.allowNesting()
 	if p.Sandbox {
 		p.Resolver, p.CgroupView = d.resolver(t), p.Group.view(d.ownV1)
 		p.Hosts = d.hosts(t)

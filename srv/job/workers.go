@@ -29,7 +29,9 @@ const (
 )
 
 // machineLabels are the labels that only a node itself can know.
-var machineLabels = []string{"arch", "os", jobspec.SandboxLabel, jobspec.ImagesLabel, jobspec.DisksLabel}
+var machineLabels = []string{
+	"arch", "os", jobspec.SandboxLabel, jobspec.ImagesLabel, jobspec.DisksLabel, jobspec.NestedLabel,
+}
 
 // recordOf makes the record of a node from its offer, which it may change.
 func (c *Config) recordOf(offer *work.Node) *work.Node {

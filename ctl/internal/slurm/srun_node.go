@@ -175,6 +175,9 @@ func (n *nodeStep) prepare(l rankLaunch, env []string) (_ *rank, err error) {
 		return nil, err
 	}
 	r.cmd.Stdin, r.cmd.Stdout, r.cmd.Stderr = r.theirs[0], r.theirs[1], r.theirs[2]
+	if l.Number == 0 {
+		warnOfNesting(r.theirs[2], n.Command)
+	}
 	if !n.PMI {
 		return r, nil
 	}

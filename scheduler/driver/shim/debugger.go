@@ -47,9 +47,8 @@ func (s *shim) spawnDebugger(r *Session, stdio, cgroups []int) (child, error) {
 	defer unix.Close(e)
 	namespace := -1
 	if s.RootID != 0 {
-		path := fmt.Sprintf("/proc/%d/ns/user", s.firstPID.Load())
-		if namespace, err = unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
-			return child{}, fmt.Errorf("%s: %v", path, err)
+		if namespace, err = openUserNamespace(int(s.firstPID.Load())); err != nil {
+			return child{}, fmt.Errorf("the task's user namespace: %v", err)
 		}
 		defer unix.Close(namespace)
 	}
@@ -153,7 +152,7 @@ func (e *debuggerEntry) execute() error {
 		if e.Range { // to reach the processes of all users of the image; they hold only in its user namespace
 			kept = []uintptr{unix.CAP_SYS_PTRACE, unix.CAP_DAC_OVERRIDE, unix.CAP_KILL}
 		}
-		if err := dropPrivileges(kept, sockets...); err != nil {
+		if err := dropPrivileges(kept, append(sockets, deniedCalls(false)...)); err != nil {
 			return err
 		}
 	}

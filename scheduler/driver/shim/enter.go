@@ -36,6 +36,7 @@ type entry struct {
 	UID, GID     uint32
 	Groups       []uint32
 	Kept         []uintptr // capabilities of root
+	Nested       bool      // see Brief
 }
 
 // rangeCapabilities are those of root in a range, as in an image. They hold only for its files and processes.
@@ -129,14 +130,19 @@ func (f *forker) keepRoot() error {
 	})
 }
 
-// forkEntering is syscall.ForkExec by way of the second stage. It runs on the forker's thread, whose root is site.
+// forkEntering is syscall.ForkExec by way of the second stage. It runs on the forker's thread, whose root is site
+// unless the task is nested.
 func (f *forker) forkEntering(program string, command []string, attr *syscall.ProcAttr) (int, error) {
 	b := f.brief
 	var kept []uintptr
 	if b.HasRange() {
 		kept = rangeCapabilities
 	}
-	e, err := MemoryFile(entry{program, command, attr.Env, b.UID, b.GID, b.Groups, kept})
+	top := rootInSite
+	if b.Nested { // without that capability, root could not map itself into a new namespace
+		top, kept = "", append(slices.Clone(kept), unix.CAP_SETFCAP)
+	}
+	e, err := MemoryFile(entry{program, command, attr.Env, b.UID, b.GID, b.Groups, kept, b.Nested})
 	if err != nil {
 		return 0, err
 	}
@@ -148,7 +154,7 @@ func (f *forker) forkEntering(program string, command []string, attr *syscall.Pr
 	defer failures.Close()
 	attr.Env, attr.Dir, attr.Files = []string{"GOMAXPROCS=1"}, WorkPath, append(attr.Files, uintptr(e), theirs.Fd())
 	sys := attr.Sys
-	sys.Cloneflags, sys.Chroot = sys.Cloneflags|unix.CLONE_NEWUSER, rootInSite
+	sys.Cloneflags, sys.Chroot = sys.Cloneflags|unix.CLONE_NEWUSER, top
 	sys.UidMappings, sys.GidMappings = b.Mappings()
 	sys.GidMappingsEnableSetgroups = true
 	// The second stage begins as the host's root, since the task's ids may have no permission to run our program.
@@ -181,7 +187,7 @@ func enter() int {
 }
 
 func (e *entry) become() error {
-	if err := errors.Join(dropPrivileges(e.Kept), e.takeIDs()); err != nil {
+	if err := errors.Join(dropPrivileges(e.Kept, deniedCalls(e.Nested)), e.takeIDs()); err != nil {
 		return err
 	}
 	return syscall.Exec(e.Program, e.Command, e.Env)

@@ -85,12 +85,12 @@ func (f *forker) confine() error {
 		if b.twoStages() {
 			taskRoot = rootInSite
 		}
-		if err := restrictSockets(taskRoot, b.Runtime != nil); err != nil {
+		if err := restrictSockets(taskRoot, b.Runtime != nil || b.Nested); err != nil {
 			return err
 		}
 	}
 	if b.Sandbox && b.Runtime == nil && !b.twoStages() { // a runtime or second stage needs privileges, and drops them
-		return dropPrivileges(nil)
+		return dropPrivileges(nil, deniedCalls(b.Nested))
 	}
 	return nil
 }

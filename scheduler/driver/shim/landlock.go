@@ -24,16 +24,16 @@ func LandlockABI() int {
 }
 
 // restrictSockets keeps what this thread starts from the host's Unix sockets, as far as the kernel can. taskRoot is the
-// task's root as this thread sees it. An image shows none of the host's files, and its runtime could not mount under
-// a rule about files.
-func restrictSockets(taskRoot string, image bool) error {
+// task's root as this thread sees it. Nothing can mount under a rule about files, so there is none for a task that
+// mounts: one with nested containers, or an image, which shows none of the host's files anyway.
+func restrictSockets(taskRoot string, mounts bool) error {
 	abi := LandlockABI()
 	if abi < AbstractSocketsABI {
 		return nil
 	}
 	attr := unix.LandlockRulesetAttr{Scoped: unix.LANDLOCK_SCOPE_ABSTRACT_UNIX_SOCKET}
 	allowed := map[string]uint64{}
-	if !image && abi >= SocketFilesABI {
+	if !mounts && abi >= SocketFilesABI {
 		// With any rule about files, moving one to another directory is refused unless it is allowed.
 		attr.Handled_access_fs = unix.LANDLOCK_ACCESS_FS_RESOLVE_UNIX | unix.LANDLOCK_ACCESS_FS_REFER
 		allowed[taskRoot] = unix.LANDLOCK_ACCESS_FS_REFER

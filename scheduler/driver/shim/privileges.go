@@ -65,7 +65,7 @@ func AuditArch() uint32 {
 
 // dropPrivileges leaves what this thread executes no capability but, for root, that to listen on low ports, and no way to gain any.
 // Root also keeps alsoKept.
-func dropPrivileges(alsoKept []uintptr, alsoDenied ...uint32) error {
+func dropPrivileges(alsoKept []uintptr, denied []uint32) error {
 	for c := uintptr(0); ; c++ {
 		if c == unix.CAP_NET_BIND_SERVICE || slices.Contains(alsoKept, c) {
 			continue
@@ -82,19 +82,16 @@ func dropPrivileges(alsoKept []uintptr, alsoDenied ...uint32) error {
 		return err
 	}
 	sets[0].Inheritable, sets[1].Inheritable = 0, 0
-	return errors.Join(unix.Capset(&header, &sets[0]), unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), filter(alsoDenied))
+	return errors.Join(unix.Capset(&header, &sets[0]), unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), filter(denied))
 }
 
-// filter installs a seccomp(2) program that refuses denied and Denied, and all calls by the numbers of another architecture.
+// filter installs a seccomp(2) program that refuses denied, and all calls by the numbers of another architecture.
 func filter(denied []uint32) error {
 	const (
 		load, equal, atLeast, answer = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, unix.BPF_JMP | unix.BPF_JEQ, unix.BPF_JMP | unix.BPF_JGE, unix.BPF_RET
 		numberAt, archAt             = 0, 4 // in struct seccomp_data
 		x32                          = 1 << 30
 	)
-	for _, call := range Denied {
-		denied = append(denied, call.Number)
-	}
 	n := uint8(len(denied))
 	program := []unix.SockFilter{
 		{Code: load, K: archAt},

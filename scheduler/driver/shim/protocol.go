@@ -89,6 +89,9 @@ type Brief struct {
 	RootID    uint32 `json:",omitempty"` // the host's id of the task's uid and gid 0; 0: no user namespace
 	DiskBytes int64  `json:",omitempty"` // the size of the file system for all that it writes; 0: the node's
 
+	// Nested lets a task without an image make user namespaces, and mounts in them.
+	Nested bool `json:",omitempty"`
+
 	// OwnerUID and OwnerGID are set for a task with own-users. Its range has them even if they are large.
 	OwnerUID, OwnerGID uint32 `json:",omitempty"`
 

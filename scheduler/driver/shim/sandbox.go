@@ -61,6 +61,9 @@ func (s *shim) isolate() error {
 	b.bind(root, root)
 	b.host(s)
 	b.devices(s.GPUs)
+	if s.Nested {
+		b.fuseDevice()
+	}
 	b.do("bind", SyslogPath, s.listenSyslog)
 	b.mkdir(0o755, root+filepath.Dir(WorkPath), root+WorkPath, root+bundlePath)
 	b.link("../..", root+rootInSite) // a debugger has other mounts, so /proc shows it the task's paths with this prefix
@@ -95,8 +98,21 @@ func (s *shim) isolate() error {
 		}
 		return s.prepareImage()
 	}
-	// Root needs no capability to write to /proc/sys.
-	b.mount("proc", root+"/proc", "proc", unix.MS_RDONLY|unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "")
+	if b.procfs(s); s.Nested {
+		b.pivot(root)
+	} else {
+		b.chroot(s)
+	}
+	b.do("chdir", WorkPath, func() error { return unix.Chdir(WorkPath) })
+	if b.err == nil {
+		s.keepCovers()
+	}
+	return b.err
+}
+
+// chroot enters the root from the site. A process whose root is not its namespace's cannot make user namespaces
+// (clone(2)). A filter cannot see the flags of clone3, which the forker needs.
+func (b *builder) chroot(s *shim) {
 	if s.twoStages() { // for the maps of the user namespace
 		b.mount("proc", site+"/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "")
 	}
@@ -104,13 +120,7 @@ func (s *shim) isolate() error {
 	if s.twoStages() { // the forker's thread keeps this root, and so may make one; its children change theirs
 		b.do("unshare", "the root", s.forker.keepRoot)
 	}
-	// A process whose root is not its namespace's cannot make user namespaces (clone(2)). A filter cannot see the flags of clone3, which the forker needs.
 	b.do("chroot", "", func() error { return unix.Chroot(rootInSite) })
-	b.do("chdir", WorkPath, func() error { return unix.Chdir(WorkPath) })
-	if b.err == nil {
-		s.keepCovers()
-	}
-	return b.err
 }
 
 func (b *builder) pivot(to string) {

@@ -40,6 +40,8 @@ type Settings struct {
 	Disks DiskList
 	// CacheBytes is the disk space for blocks of other nodes. 0 is a tenth of the disk, and a negative number none.
 	CacheBytes int64
+	// NestedContainers lets the node's tasks make user namespaces.
+	NestedContainers bool
 	// TaskCgroup is the directory of the delegated cgroup below which tasks run; "" is none.
 	TaskCgroup string
 }
