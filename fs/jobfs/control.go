@@ -29,6 +29,7 @@ func (r *room) control() synth.Dir {
 		synth.Named{Name: "ps", Node: table(k+"/ps", psColumns, r.ps)},
 		synth.Named{Name: "query", Node: r.query(k + "/query")},
 		synth.Named{Name: "nodes.json", Node: r.nodesJSON(k + "/nodes.json")},
+		synth.Named{Name: "gpus", Node: table(k+"/gpus", gpuColumns, r.gpus)},
 		synth.Named{Name: "problems", Node: table(k+"/problems", "job problem", r.problems)},
 		synth.Named{Name: "volumes", Node: table(k+"/volumes", volumeColumns, r.volumes)},
 		synth.Named{Name: "disks", Node: table(k+"/disks", diskColumns, r.disks)},

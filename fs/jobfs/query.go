@@ -70,6 +70,7 @@ func (r *room) nodesJSON(key string) synth.File {
 				lines = append(lines, jsonLine(work.NodeLine{
 					Name: l.Node.Name, State: l.Node.State(), Labels: l.Node.Labels,
 					Capacity: work.QuantitiesOf(l.Node.Capacity), Reserved: work.QuantitiesOf(l.Reserved),
+					GPUs: nodeGPUs(l),
 				})...)
 			}
 			return lines, err

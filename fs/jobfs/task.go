@@ -138,6 +138,9 @@ func (t task) status(ctx context.Context) ([]synth.Pair, error) {
 		{Key: "started", Value: when(now.StartedMs)},
 		{Key: "ended", Value: when(now.EndedMs)},
 	}
+	if len(now.Gpus) > 0 {
+		pairs = append(pairs, synth.Pair{Key: "gpus", Value: strings.Trim(fmt.Sprint(now.Gpus), "[]")})
+	}
 	if now.OutOfMemory {
 		pairs = append(pairs, synth.Pair{Key: "oom", Value: true})
 	}

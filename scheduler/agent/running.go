@@ -37,7 +37,7 @@ func (t *task) tellRunningLocked() {
 	}
 	t.tell(&work.Outcome{
 		What: work.Outcome_RUNNING, Ready: t.told.ready, Pid: uint32(p.PID()), Reason: reason,
-		Ports: slices.Concat(p.Task().Ports, t.imagePorts),
+		Ports: slices.Concat(p.Task().Ports, t.imagePorts), Gpus: p.Task().GPUs,
 	})
 }
 

@@ -91,6 +91,9 @@ func (t *task) tell(o *work.Outcome) {
 	if a.cfg.Formats.Check(dc.Format014) != nil {
 		o.Consumed = nil
 	}
+	if len(o.Gpus) > 0 && a.cfg.Formats.Check(dc.Format015) != nil {
+		o.Gpus = nil
+	}
 	a.mu.Lock()
 	a.outcomes = append(a.outcomes, o)
 	a.mu.Unlock()

@@ -81,6 +81,7 @@ const (
 	UsageEntry_SCRATCH UsageEntry_Kind = 3
 	UsageEntry_VOLUME  UsageEntry_Kind = 4
 	UsageEntry_CPU     UsageEntry_Kind = 5
+	UsageEntry_GPU     UsageEntry_Kind = 6 // one that is held now; since 0.15
 )
 
 // Enum value maps for UsageEntry_Kind.
@@ -92,6 +93,7 @@ var (
 		3: "SCRATCH",
 		4: "VOLUME",
 		5: "CPU",
+		6: "GPU",
 	}
 	UsageEntry_Kind_value = map[string]int32{
 		"FILES":   0,
@@ -100,6 +102,7 @@ var (
 		"SCRATCH": 3,
 		"VOLUME":  4,
 		"CPU":     5,
+		"GPU":     6,
 	}
 )
 
@@ -270,13 +273,13 @@ func (x *UsageReply) GetTotal() int64 {
 type UsageEntry struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Kind          UsageEntry_Kind        `protobuf:"varint,1,opt,name=kind,proto3,enum=dc.v1.UsageEntry_Kind" json:"kind,omitempty"`
-	Amount        int64                  `protobuf:"varint,2,opt,name=amount,proto3" json:"amount,omitempty"` // bytes, or milliseconds for CPU
+	Amount        int64                  `protobuf:"varint,2,opt,name=amount,proto3" json:"amount,omitempty"` // bytes, milliseconds for CPU, or 1 for GPU
 	Uid           *uint32                `protobuf:"varint,3,opt,name=uid,proto3,oneof" json:"uid,omitempty"`
 	User          string                 `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"` // the name of uid in /dc/auth/users
 	Job           string                 `protobuf:"bytes,5,opt,name=job,proto3" json:"job,omitempty"`
 	Path          []byte                 `protobuf:"bytes,6,opt,name=path,proto3" json:"path,omitempty"`
 	Node          string                 `protobuf:"bytes,7,opt,name=node,proto3" json:"node,omitempty"`
-	Id            uint64                 `protobuf:"varint,8,opt,name=id,proto3" json:"id,omitempty"` // of a table, topic or local volume
+	Id            uint64                 `protobuf:"varint,8,opt,name=id,proto3" json:"id,omitempty"` // of a table, topic or local volume; the number of a GPU on its node
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -558,7 +561,7 @@ const file_usage_proto_rawDesc = "" +
 	"\amissing\x18\x02 \x03(\tR\amissing\x12\x12\n" +
 	"\x04step\x18\x03 \x01(\tR\x04step\x12\x12\n" +
 	"\x04done\x18\x04 \x01(\x03R\x04done\x12\x14\n" +
-	"\x05total\x18\x05 \x01(\x03R\x05total\"\x98\x02\n" +
+	"\x05total\x18\x05 \x01(\x03R\x05total\"\xa1\x02\n" +
 	"\n" +
 	"UsageEntry\x12*\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x16.dc.v1.UsageEntry.KindR\x04kind\x12\x16\n" +
@@ -568,7 +571,7 @@ const file_usage_proto_rawDesc = "" +
 	"\x03job\x18\x05 \x01(\tR\x03job\x12\x12\n" +
 	"\x04path\x18\x06 \x01(\fR\x04path\x12\x12\n" +
 	"\x04node\x18\a \x01(\tR\x04node\x12\x0e\n" +
-	"\x02id\x18\b \x01(\x04R\x02id\"I\n" +
+	"\x02id\x18\b \x01(\x04R\x02id\"R\n" +
 	"\x04Kind\x12\t\n" +
 	"\x05FILES\x10\x00\x12\t\n" +
 	"\x05TABLE\x10\x01\x12\t\n" +
@@ -576,7 +579,8 @@ const file_usage_proto_rawDesc = "" +
 	"\aSCRATCH\x10\x03\x12\n" +
 	"\n" +
 	"\x06VOLUME\x10\x04\x12\a\n" +
-	"\x03CPU\x10\x05B\x06\n" +
+	"\x03CPU\x10\x05\x12\a\n" +
+	"\x03GPU\x10\x06B\x06\n" +
 	"\x04_uid\"c\n" +
 	"\x10UsagePageRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +

@@ -177,9 +177,10 @@ func (s *Service) Report(ctx context.Context, r *dcpb.JobsReportRequest) (*dcpb.
 	}
 	one := report{done: make(chan struct{})}
 	for _, o := range r.Outcomes {
-		if o.Node != id || len(o.Reason) > maxReasonBytes {
+		if o.Node != id || len(o.Reason) > maxReasonBytes || len(o.Gpus) > dc.MaxNodeDevices {
 			o = proto.CloneOf(o) // a caller in this process still has it
 			o.Node, o.Reason = id, strings.ToValidUTF8(o.Reason[:min(len(o.Reason), maxReasonBytes)], "")
+			o.Gpus = o.Gpus[:min(len(o.Gpus), dc.MaxNodeDevices)]
 		}
 		one.outcomes, one.bytes = append(one.outcomes, o), one.bytes+proto.Size(o)
 	}

@@ -292,7 +292,9 @@ func (s *Service) Loads(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsLoads
 	return list, t.confirmed(ctx, func() error {
 		nodes := t.broker.Cell.Nodes()
 		for i := q.From; i < uint64(len(nodes)) && len(list.Loads) < page(q); i++ {
-			list.Loads = append(list.Loads, t.broker.Cell.Load(nodes[i]))
+			load := t.broker.Cell.Load(nodes[i])
+			load.Gpus = s.cfg.heldGPUs(p, nodes[i])
+			list.Loads = append(list.Loads, load)
 		}
 		return nil
 	})

@@ -79,6 +79,7 @@ type BatchTask struct {
 	TimedOut    bool   `json:"timed_out,omitempty"`
 	OutOfMemory bool   `json:"oom,omitempty"`
 
+	GPUs  []uint32   `json:"gpus,omitempty"` // their numbers on the node, while it runs
 	Usage BatchUsage `json:"usage,omitzero"`
 }
 
@@ -96,6 +97,16 @@ type NodeLine struct {
 	Capacity Quantities        `json:"capacity"`
 	Reserved Quantities        `json:"reserved"`
 	Labels   map[string]string `json:"labels"`
+	GPUs     []NodeGPU         `json:"gpus,omitempty"` // those that running tasks hold, ascending
+}
+
+// A NodeGPU is a GPU in a [NodeLine], and who holds it.
+type NodeGPU struct {
+	Number uint32 `json:"number"`
+	ID     uint64 `json:"id"` // of the job
+	Job    string `json:"job"`
+	Task   uint32 `json:"task"`
+	UID    uint32 `json:"uid"`
 }
 
 // Quantities is an [Amount] with names.

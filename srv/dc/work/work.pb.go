@@ -687,7 +687,7 @@ func (x Look_At) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Look_At.Descriptor instead.
 func (Look_At) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{35, 0}
+	return file_work_proto_rawDescGZIP(), []int{36, 0}
 }
 
 type LocalVolume_State int32
@@ -739,7 +739,7 @@ func (x LocalVolume_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LocalVolume_State.Descriptor instead.
 func (LocalVolume_State) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{44, 0}
+	return file_work_proto_rawDescGZIP(), []int{45, 0}
 }
 
 // A Job is one run of a name.
@@ -2126,6 +2126,7 @@ type Task struct {
 	OutOfMemory    bool                   `protobuf:"varint,22,opt,name=out_of_memory,json=outOfMemory,proto3" json:"out_of_memory,omitempty"`          // a process of this attempt was killed for lack of memory
 	TimedOut       bool                   `protobuf:"varint,23,opt,name=timed_out,json=timedOut,proto3" json:"timed_out,omitempty"`                     // this attempt was ended by its time limit
 	Consumed       *Consumed              `protobuf:"bytes,24,opt,name=consumed,proto3" json:"consumed,omitempty"`                                      // by this attempt, once it has ended
+	Gpus           []uint32               `protobuf:"varint,25,rep,packed,name=gpus,proto3" json:"gpus,omitempty"`                                      // their numbers on its node, while it runs; behind the gate of 0.15
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -2324,6 +2325,13 @@ func (x *Task) GetTimedOut() bool {
 func (x *Task) GetConsumed() *Consumed {
 	if x != nil {
 		return x.Consumed
+	}
+	return nil
+}
+
+func (x *Task) GetGpus() []uint32 {
+	if x != nil {
+		return x.Gpus
 	}
 	return nil
 }
@@ -3356,6 +3364,7 @@ type Outcome struct {
 	OutOfMemory   bool                   `protobuf:"varint,14,opt,name=out_of_memory,json=outOfMemory,proto3" json:"out_of_memory,omitempty"` // see Task; only with the formats of 0.13
 	TimedOut      bool                   `protobuf:"varint,15,opt,name=timed_out,json=timedOut,proto3" json:"timed_out,omitempty"`            // likewise
 	Consumed      *Consumed              `protobuf:"bytes,16,opt,name=consumed,proto3" json:"consumed,omitempty"`                             // only of tasks of sbatch, and with the formats of 0.14
+	Gpus          []uint32               `protobuf:"varint,17,rep,packed,name=gpus,proto3" json:"gpus,omitempty"`                             // see Task; only with the formats of 0.15
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3498,6 +3507,13 @@ func (x *Outcome) GetTimedOut() bool {
 func (x *Outcome) GetConsumed() *Consumed {
 	if x != nil {
 		return x.Consumed
+	}
+	return nil
+}
+
+func (x *Outcome) GetGpus() []uint32 {
+	if x != nil {
+		return x.Gpus
 	}
 	return nil
 }
@@ -4137,6 +4153,7 @@ type Load struct {
 	Reserved      []int64                `protobuf:"varint,2,rep,packed,name=reserved,proto3" json:"reserved,omitempty"`
 	Lent          []int64                `protobuf:"varint,3,rep,packed,name=lent,proto3" json:"lent,omitempty"` // to preemptible tasks
 	Slack         []int64                `protobuf:"varint,4,rep,packed,name=slack,proto3" json:"slack,omitempty"`
+	Gpus          []*HeldGPU             `protobuf:"bytes,5,rep,name=gpus,proto3" json:"gpus,omitempty"` // ascending; without those of jobs that the caller may not read
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4199,6 +4216,98 @@ func (x *Load) GetSlack() []int64 {
 	return nil
 }
 
+func (x *Load) GetGpus() []*HeldGPU {
+	if x != nil {
+		return x.Gpus
+	}
+	return nil
+}
+
+// A HeldGPU is a GPU of a node, and the running task that has it.
+type HeldGPU struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Number        uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	Job           uint64                 `protobuf:"varint,2,opt,name=job,proto3" json:"job,omitempty"`
+	JobName       string                 `protobuf:"bytes,3,opt,name=job_name,json=jobName,proto3" json:"job_name,omitempty"`
+	Task          uint32                 `protobuf:"varint,4,opt,name=task,proto3" json:"task,omitempty"`
+	Uid           uint32                 `protobuf:"varint,5,opt,name=uid,proto3" json:"uid,omitempty"` // of the job's owner
+	SinceMs       int64                  `protobuf:"varint,6,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HeldGPU) Reset() {
+	*x = HeldGPU{}
+	mi := &file_work_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HeldGPU) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HeldGPU) ProtoMessage() {}
+
+func (x *HeldGPU) ProtoReflect() protoreflect.Message {
+	mi := &file_work_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HeldGPU.ProtoReflect.Descriptor instead.
+func (*HeldGPU) Descriptor() ([]byte, []int) {
+	return file_work_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *HeldGPU) GetNumber() uint32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *HeldGPU) GetJob() uint64 {
+	if x != nil {
+		return x.Job
+	}
+	return 0
+}
+
+func (x *HeldGPU) GetJobName() string {
+	if x != nil {
+		return x.JobName
+	}
+	return ""
+}
+
+func (x *HeldGPU) GetTask() uint32 {
+	if x != nil {
+		return x.Task
+	}
+	return 0
+}
+
+func (x *HeldGPU) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+func (x *HeldGPU) GetSinceMs() int64 {
+	if x != nil {
+		return x.SinceMs
+	}
+	return 0
+}
+
 // An Attempt names what a node keeps.
 type Attempt struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4211,7 +4320,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_work_proto_msgTypes[34]
+	mi := &file_work_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4223,7 +4332,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[34]
+	mi := &file_work_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4236,7 +4345,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{34}
+	return file_work_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Attempt) GetJob() uint64 {
@@ -4275,7 +4384,7 @@ type Look struct {
 
 func (x *Look) Reset() {
 	*x = Look{}
-	mi := &file_work_proto_msgTypes[35]
+	mi := &file_work_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4287,7 +4396,7 @@ func (x *Look) String() string {
 func (*Look) ProtoMessage() {}
 
 func (x *Look) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[35]
+	mi := &file_work_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4300,7 +4409,7 @@ func (x *Look) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Look.ProtoReflect.Descriptor instead.
 func (*Look) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{35}
+	return file_work_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Look) GetAttempt() *Attempt {
@@ -4358,7 +4467,7 @@ type Sight struct {
 
 func (x *Sight) Reset() {
 	*x = Sight{}
-	mi := &file_work_proto_msgTypes[36]
+	mi := &file_work_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4370,7 +4479,7 @@ func (x *Sight) String() string {
 func (*Sight) ProtoMessage() {}
 
 func (x *Sight) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[36]
+	mi := &file_work_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4383,7 +4492,7 @@ func (x *Sight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sight.ProtoReflect.Descriptor instead.
 func (*Sight) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{36}
+	return file_work_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Sight) GetData() []byte {
@@ -4425,7 +4534,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_work_proto_msgTypes[37]
+	mi := &file_work_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4437,7 +4546,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[37]
+	mi := &file_work_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4450,7 +4559,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{37}
+	return file_work_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Usage) GetCpuMicros() int64 {
@@ -4486,7 +4595,7 @@ type Exec struct {
 
 func (x *Exec) Reset() {
 	*x = Exec{}
-	mi := &file_work_proto_msgTypes[38]
+	mi := &file_work_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4498,7 +4607,7 @@ func (x *Exec) String() string {
 func (*Exec) ProtoMessage() {}
 
 func (x *Exec) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[38]
+	mi := &file_work_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4511,7 +4620,7 @@ func (x *Exec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exec.ProtoReflect.Descriptor instead.
 func (*Exec) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{38}
+	return file_work_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Exec) GetAttempt() *Attempt {
@@ -4547,7 +4656,7 @@ type ExecOutput struct {
 
 func (x *ExecOutput) Reset() {
 	*x = ExecOutput{}
-	mi := &file_work_proto_msgTypes[39]
+	mi := &file_work_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4559,7 +4668,7 @@ func (x *ExecOutput) String() string {
 func (*ExecOutput) ProtoMessage() {}
 
 func (x *ExecOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[39]
+	mi := &file_work_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4572,7 +4681,7 @@ func (x *ExecOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecOutput.ProtoReflect.Descriptor instead.
 func (*ExecOutput) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{39}
+	return file_work_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ExecOutput) GetStdout() []byte {
@@ -4611,7 +4720,7 @@ type Delegation struct {
 
 func (x *Delegation) Reset() {
 	*x = Delegation{}
-	mi := &file_work_proto_msgTypes[40]
+	mi := &file_work_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4623,7 +4732,7 @@ func (x *Delegation) String() string {
 func (*Delegation) ProtoMessage() {}
 
 func (x *Delegation) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[40]
+	mi := &file_work_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4636,7 +4745,7 @@ func (x *Delegation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delegation.ProtoReflect.Descriptor instead.
 func (*Delegation) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{40}
+	return file_work_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Delegation) GetSubject() uint32 {
@@ -4701,7 +4810,7 @@ type Placed struct {
 
 func (x *Placed) Reset() {
 	*x = Placed{}
-	mi := &file_work_proto_msgTypes[41]
+	mi := &file_work_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4713,7 +4822,7 @@ func (x *Placed) String() string {
 func (*Placed) ProtoMessage() {}
 
 func (x *Placed) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[41]
+	mi := &file_work_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4726,7 +4835,7 @@ func (x *Placed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placed.ProtoReflect.Descriptor instead.
 func (*Placed) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{41}
+	return file_work_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Placed) GetNode() uint64 {
@@ -4818,7 +4927,7 @@ type Breakpoints struct {
 
 func (x *Breakpoints) Reset() {
 	*x = Breakpoints{}
-	mi := &file_work_proto_msgTypes[42]
+	mi := &file_work_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4830,7 +4939,7 @@ func (x *Breakpoints) String() string {
 func (*Breakpoints) ProtoMessage() {}
 
 func (x *Breakpoints) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[42]
+	mi := &file_work_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4843,7 +4952,7 @@ func (x *Breakpoints) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Breakpoints.ProtoReflect.Descriptor instead.
 func (*Breakpoints) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{42}
+	return file_work_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Breakpoints) GetRevision() uint64 {
@@ -4879,7 +4988,7 @@ type Breakpoint struct {
 
 func (x *Breakpoint) Reset() {
 	*x = Breakpoint{}
-	mi := &file_work_proto_msgTypes[43]
+	mi := &file_work_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4891,7 +5000,7 @@ func (x *Breakpoint) String() string {
 func (*Breakpoint) ProtoMessage() {}
 
 func (x *Breakpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[43]
+	mi := &file_work_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4904,7 +5013,7 @@ func (x *Breakpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Breakpoint.ProtoReflect.Descriptor instead.
 func (*Breakpoint) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{43}
+	return file_work_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Breakpoint) GetLine() string {
@@ -4958,7 +5067,7 @@ type LocalVolume struct {
 
 func (x *LocalVolume) Reset() {
 	*x = LocalVolume{}
-	mi := &file_work_proto_msgTypes[44]
+	mi := &file_work_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4970,7 +5079,7 @@ func (x *LocalVolume) String() string {
 func (*LocalVolume) ProtoMessage() {}
 
 func (x *LocalVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[44]
+	mi := &file_work_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4983,7 +5092,7 @@ func (x *LocalVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalVolume.ProtoReflect.Descriptor instead.
 func (*LocalVolume) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{44}
+	return file_work_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *LocalVolume) GetId() uint64 {
@@ -5087,7 +5196,7 @@ type Version_Near struct {
 
 func (x *Version_Near) Reset() {
 	*x = Version_Near{}
-	mi := &file_work_proto_msgTypes[46]
+	mi := &file_work_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5099,7 +5208,7 @@ func (x *Version_Near) String() string {
 func (*Version_Near) ProtoMessage() {}
 
 func (x *Version_Near) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[46]
+	mi := &file_work_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5134,7 +5243,7 @@ type Sight_File struct {
 
 func (x *Sight_File) Reset() {
 	*x = Sight_File{}
-	mi := &file_work_proto_msgTypes[49]
+	mi := &file_work_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5146,7 +5255,7 @@ func (x *Sight_File) String() string {
 func (*Sight_File) ProtoMessage() {}
 
 func (x *Sight_File) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[49]
+	mi := &file_work_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5159,7 +5268,7 @@ func (x *Sight_File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sight_File.ProtoReflect.Descriptor instead.
 func (*Sight_File) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{36, 0}
+	return file_work_proto_rawDescGZIP(), []int{37, 0}
 }
 
 func (x *Sight_File) GetName() string {
@@ -5376,7 +5485,7 @@ const file_work_proto_rawDesc = "" +
 	"unreserved\x18< \x01(\bR\n" +
 	"unreserved\x1a\x1c\n" +
 	"\x04Near\x12\x14\n" +
-	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"\xab\a\n" +
+	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"\xbf\a\n" +
 	"\x04Task\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12,\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x16.dc.work.v1.Task.StateR\x05state\x12\x18\n" +
@@ -5404,7 +5513,8 @@ const file_work_proto_rawDesc = "" +
 	"\x10healthy_until_ms\x18\x15 \x01(\x03R\x0ehealthyUntilMs\x12\"\n" +
 	"\rout_of_memory\x18\x16 \x01(\bR\voutOfMemory\x12\x1b\n" +
 	"\ttimed_out\x18\x17 \x01(\bR\btimedOut\x120\n" +
-	"\bconsumed\x18\x18 \x01(\v2\x14.dc.work.v1.ConsumedR\bconsumed\"U\n" +
+	"\bconsumed\x18\x18 \x01(\v2\x14.dc.work.v1.ConsumedR\bconsumed\x12\x12\n" +
+	"\x04gpus\x18\x19 \x03(\rR\x04gpus\"U\n" +
 	"\x05State\x12\v\n" +
 	"\aPENDING\x10\x00\x12\n" +
 	"\n" +
@@ -5550,7 +5660,7 @@ const file_work_proto_rawDesc = "" +
 	"\x04KILL\x10\v\x12\n" +
 	"\n" +
 	"\x06RETIRE\x10\f\x12\r\n" +
-	"\tUNRESERVE\x10\x14\"\x9d\x04\n" +
+	"\tUNRESERVE\x10\x14\"\xb1\x04\n" +
 	"\aOutcome\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\rR\x04task\x12\x14\n" +
@@ -5568,7 +5678,8 @@ const file_work_proto_rawDesc = "" +
 	"\x04near\x18\r \x03(\v2\x18.dc.work.v1.Version.NearR\x04near\x12\"\n" +
 	"\rout_of_memory\x18\x0e \x01(\bR\voutOfMemory\x12\x1b\n" +
 	"\ttimed_out\x18\x0f \x01(\bR\btimedOut\x120\n" +
-	"\bconsumed\x18\x10 \x01(\v2\x14.dc.work.v1.ConsumedR\bconsumed\"E\n" +
+	"\bconsumed\x18\x10 \x01(\v2\x14.dc.work.v1.ConsumedR\bconsumed\x12\x12\n" +
+	"\x04gpus\x18\x11 \x03(\rR\x04gpus\"E\n" +
 	"\x04What\x12\v\n" +
 	"\aRUNNING\x10\x00\x12\r\n" +
 	"\tSUCCEEDED\x10\x01\x12\n" +
@@ -5647,12 +5758,20 @@ const file_work_proto_rawDesc = "" +
 	"\aprivate\x18\x05 \x01(\bR\aprivate\x12\x1b\n" +
 	"\tport_name\x18\x06 \x01(\tR\bportName\x12\x12\n" +
 	"\x04keep\x18\a \x01(\bR\x04keep\x12\x1c\n" +
-	"\tpublished\x18\b \x01(\tR\tpublished\"r\n" +
+	"\tpublished\x18\b \x01(\tR\tpublished\"\x9b\x01\n" +
 	"\x04Load\x12$\n" +
 	"\x04node\x18\x01 \x01(\v2\x10.dc.work.v1.NodeR\x04node\x12\x1a\n" +
 	"\breserved\x18\x02 \x03(\x03R\breserved\x12\x12\n" +
 	"\x04lent\x18\x03 \x03(\x03R\x04lent\x12\x14\n" +
-	"\x05slack\x18\x04 \x03(\x03R\x05slack\"G\n" +
+	"\x05slack\x18\x04 \x03(\x03R\x05slack\x12'\n" +
+	"\x04gpus\x18\x05 \x03(\v2\x13.dc.work.v1.HeldGPUR\x04gpus\"\x8f\x01\n" +
+	"\aHeldGPU\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\rR\x06number\x12\x10\n" +
+	"\x03job\x18\x02 \x01(\x04R\x03job\x12\x19\n" +
+	"\bjob_name\x18\x03 \x01(\tR\ajobName\x12\x12\n" +
+	"\x04task\x18\x04 \x01(\rR\x04task\x12\x10\n" +
+	"\x03uid\x18\x05 \x01(\rR\x03uid\x12\x19\n" +
+	"\bsince_ms\x18\x06 \x01(\x03R\asinceMs\"G\n" +
 	"\aAttempt\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\rR\x04task\x12\x16\n" +
@@ -5772,7 +5891,7 @@ func file_work_proto_rawDescGZIP() []byte {
 }
 
 var file_work_proto_enumTypes = make([]protoimpl.EnumInfo, 12)
-var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
+var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
 var file_work_proto_goTypes = []any{
 	(Job_Kind)(0),          // 0: dc.work.v1.Job.Kind
 	(Job_Phase)(0),         // 1: dc.work.v1.Job.Phase
@@ -5820,32 +5939,33 @@ var file_work_proto_goTypes = []any{
 	(*Allocation)(nil),     // 43: dc.work.v1.Allocation
 	(*Endpoint)(nil),       // 44: dc.work.v1.Endpoint
 	(*Load)(nil),           // 45: dc.work.v1.Load
-	(*Attempt)(nil),        // 46: dc.work.v1.Attempt
-	(*Look)(nil),           // 47: dc.work.v1.Look
-	(*Sight)(nil),          // 48: dc.work.v1.Sight
-	(*Usage)(nil),          // 49: dc.work.v1.Usage
-	(*Exec)(nil),           // 50: dc.work.v1.Exec
-	(*ExecOutput)(nil),     // 51: dc.work.v1.ExecOutput
-	(*Delegation)(nil),     // 52: dc.work.v1.Delegation
-	(*Placed)(nil),         // 53: dc.work.v1.Placed
-	(*Breakpoints)(nil),    // 54: dc.work.v1.Breakpoints
-	(*Breakpoint)(nil),     // 55: dc.work.v1.Breakpoint
-	(*LocalVolume)(nil),    // 56: dc.work.v1.LocalVolume
-	nil,                    // 57: dc.work.v1.Job.PlacedEntry
-	(*Version_Near)(nil),   // 58: dc.work.v1.Version.Near
-	nil,                    // 59: dc.work.v1.Node.LabelsEntry
-	nil,                    // 60: dc.work.v1.Peers.HostsEntry
-	(*Sight_File)(nil),     // 61: dc.work.v1.Sight.File
-	nil,                    // 62: dc.work.v1.Placed.MountsEntry
+	(*HeldGPU)(nil),        // 46: dc.work.v1.HeldGPU
+	(*Attempt)(nil),        // 47: dc.work.v1.Attempt
+	(*Look)(nil),           // 48: dc.work.v1.Look
+	(*Sight)(nil),          // 49: dc.work.v1.Sight
+	(*Usage)(nil),          // 50: dc.work.v1.Usage
+	(*Exec)(nil),           // 51: dc.work.v1.Exec
+	(*ExecOutput)(nil),     // 52: dc.work.v1.ExecOutput
+	(*Delegation)(nil),     // 53: dc.work.v1.Delegation
+	(*Placed)(nil),         // 54: dc.work.v1.Placed
+	(*Breakpoints)(nil),    // 55: dc.work.v1.Breakpoints
+	(*Breakpoint)(nil),     // 56: dc.work.v1.Breakpoint
+	(*LocalVolume)(nil),    // 57: dc.work.v1.LocalVolume
+	nil,                    // 58: dc.work.v1.Job.PlacedEntry
+	(*Version_Near)(nil),   // 59: dc.work.v1.Version.Near
+	nil,                    // 60: dc.work.v1.Node.LabelsEntry
+	nil,                    // 61: dc.work.v1.Peers.HostsEntry
+	(*Sight_File)(nil),     // 62: dc.work.v1.Sight.File
+	nil,                    // 63: dc.work.v1.Placed.MountsEntry
 }
 var file_work_proto_depIdxs = []int32{
 	0,  // 0: dc.work.v1.Job.kind:type_name -> dc.work.v1.Job.Kind
 	1,  // 1: dc.work.v1.Job.phase:type_name -> dc.work.v1.Job.Phase
 	15, // 2: dc.work.v1.Job.owner:type_name -> dc.work.v1.Owner
 	2,  // 3: dc.work.v1.Job.update:type_name -> dc.work.v1.Job.Update
-	57, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
+	58, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
 	14, // 5: dc.work.v1.Job.freeze:type_name -> dc.work.v1.Freeze
-	54, // 6: dc.work.v1.Job.breakpoints:type_name -> dc.work.v1.Breakpoints
+	55, // 6: dc.work.v1.Job.breakpoints:type_name -> dc.work.v1.Breakpoints
 	16, // 7: dc.work.v1.Job.signals:type_name -> dc.work.v1.Signal
 	17, // 8: dc.work.v1.Job.awaits:type_name -> dc.work.v1.Dependency
 	21, // 9: dc.work.v1.Job.stages:type_name -> dc.work.v1.Stages
@@ -5857,8 +5977,8 @@ var file_work_proto_depIdxs = []int32{
 	4,  // 15: dc.work.v1.Shape.restart:type_name -> dc.work.v1.Shape.Restart
 	19, // 16: dc.work.v1.Shape.sbatch:type_name -> dc.work.v1.Sbatch
 	18, // 17: dc.work.v1.Pull.shape:type_name -> dc.work.v1.Shape
-	58, // 18: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
-	52, // 19: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
+	59, // 18: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
+	53, // 19: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
 	20, // 20: dc.work.v1.Version.pull:type_name -> dc.work.v1.Pull
 	5,  // 21: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
 	6,  // 22: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
@@ -5867,12 +5987,12 @@ var file_work_proto_depIdxs = []int32{
 	26, // 25: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
 	26, // 26: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
 	23, // 27: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
-	59, // 28: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
+	60, // 28: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
 	29, // 29: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
 	31, // 30: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
 	7,  // 31: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
 	14, // 32: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
-	54, // 33: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
+	55, // 33: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
 	35, // 34: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
 	36, // 35: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
 	37, // 36: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
@@ -5880,34 +6000,35 @@ var file_work_proto_depIdxs = []int32{
 	8,  // 38: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
 	9,  // 39: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
 	25, // 40: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
-	58, // 41: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
+	59, // 41: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
 	24, // 42: dc.work.v1.Outcome.consumed:type_name -> dc.work.v1.Consumed
 	41, // 43: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
-	56, // 44: dc.work.v1.Orders.removed:type_name -> dc.work.v1.LocalVolume
+	57, // 44: dc.work.v1.Orders.removed:type_name -> dc.work.v1.LocalVolume
 	15, // 45: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
 	16, // 46: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
 	43, // 47: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
-	52, // 48: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
-	54, // 49: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
+	53, // 48: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
+	55, // 49: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
 	42, // 50: dc.work.v1.Assignment.peers:type_name -> dc.work.v1.Peers
-	60, // 51: dc.work.v1.Peers.hosts:type_name -> dc.work.v1.Peers.HostsEntry
+	61, // 51: dc.work.v1.Peers.hosts:type_name -> dc.work.v1.Peers.HostsEntry
 	28, // 52: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
-	46, // 53: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
-	10, // 54: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
-	26, // 55: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
-	61, // 56: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
-	49, // 57: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
-	46, // 58: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
-	15, // 59: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
-	52, // 60: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
-	62, // 61: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
-	55, // 62: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
-	11, // 63: dc.work.v1.LocalVolume.state:type_name -> dc.work.v1.LocalVolume.State
-	64, // [64:64] is the sub-list for method output_type
-	64, // [64:64] is the sub-list for method input_type
-	64, // [64:64] is the sub-list for extension type_name
-	64, // [64:64] is the sub-list for extension extendee
-	0,  // [0:64] is the sub-list for field type_name
+	46, // 53: dc.work.v1.Load.gpus:type_name -> dc.work.v1.HeldGPU
+	47, // 54: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
+	10, // 55: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
+	26, // 56: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
+	62, // 57: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
+	50, // 58: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
+	47, // 59: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
+	15, // 60: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
+	53, // 61: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
+	63, // 62: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
+	56, // 63: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
+	11, // 64: dc.work.v1.LocalVolume.state:type_name -> dc.work.v1.LocalVolume.State
+	65, // [65:65] is the sub-list for method output_type
+	65, // [65:65] is the sub-list for method input_type
+	65, // [65:65] is the sub-list for extension type_name
+	65, // [65:65] is the sub-list for extension extendee
+	0,  // [0:65] is the sub-list for field type_name
 }
 
 func init() { file_work_proto_init() }
@@ -5918,14 +6039,14 @@ func file_work_proto_init() {
 	file_work_proto_msgTypes[4].OneofWrappers = []any{}
 	file_work_proto_msgTypes[20].OneofWrappers = []any{}
 	file_work_proto_msgTypes[21].OneofWrappers = []any{}
-	file_work_proto_msgTypes[39].OneofWrappers = []any{}
+	file_work_proto_msgTypes[40].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_work_proto_rawDesc), len(file_work_proto_rawDesc)),
 			NumEnums:      12,
-			NumMessages:   51,
+			NumMessages:   52,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

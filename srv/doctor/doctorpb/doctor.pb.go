@@ -280,6 +280,7 @@ type Facts struct {
 	PortsTried         uint32                 `protobuf:"varint,23,opt,name=ports_tried,json=portsTried,proto3" json:"ports_tried,omitempty"`                  // on how many nodes it has tried a port of tasks
 	PortsBlocked       []*Unreachable         `protobuf:"bytes,24,rep,name=ports_blocked,json=portsBlocked,proto3" json:"ports_blocked,omitempty"`             // those of them that it could not connect to
 	Filesystems        []*Filesystem          `protobuf:"bytes,25,rep,name=filesystems,proto3" json:"filesystems,omitempty"`                                   // of its directory and its further disks; since 0.15
+	DeviceGaps         []string               `protobuf:"bytes,26,rep,name=device_gaps,json=deviceGaps,proto3" json:"device_gaps,omitempty"`                   // why tasks cannot have some devices; each is "fault; advice"; since 0.15
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -485,6 +486,13 @@ func (x *Facts) GetPortsBlocked() []*Unreachable {
 func (x *Facts) GetFilesystems() []*Filesystem {
 	if x != nil {
 		return x.Filesystems
+	}
+	return nil
+}
+
+func (x *Facts) GetDeviceGaps() []string {
+	if x != nil {
+		return x.DeviceGaps
 	}
 	return nil
 }
@@ -785,7 +793,7 @@ const file_doctor_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04json\x18\x02 \x01(\bR\x04json\"!\n" +
 	"\vAlertsReply\x12\x12\n" +
-	"\x04text\x18\x01 \x01(\fR\x04text\"\x9d\a\n" +
+	"\x04text\x18\x01 \x01(\fR\x04text\"\xbe\a\n" +
 	"\x05Facts\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1b\n" +
 	"\tno_answer\x18\x02 \x01(\tR\bnoAnswer\x12\x17\n" +
@@ -815,7 +823,9 @@ const file_doctor_proto_rawDesc = "" +
 	"\vports_tried\x18\x17 \x01(\rR\n" +
 	"portsTried\x12>\n" +
 	"\rports_blocked\x18\x18 \x03(\v2\x19.dc.doctor.v1.UnreachableR\fportsBlocked\x12:\n" +
-	"\vfilesystems\x18\x19 \x03(\v2\x18.dc.doctor.v1.FilesystemR\vfilesystems\"2\n" +
+	"\vfilesystems\x18\x19 \x03(\v2\x18.dc.doctor.v1.FilesystemR\vfilesystems\x12\x1f\n" +
+	"\vdevice_gaps\x18\x1a \x03(\tR\n" +
+	"deviceGaps\"2\n" +
 	"\n" +
 	"Filesystem\x12\x10\n" +
 	"\x03dir\x18\x01 \x01(\tR\x03dir\x12\x12\n" +

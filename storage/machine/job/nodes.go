@@ -74,6 +74,9 @@ func (j *openJob) runs(t *work.Task, o *work.Outcome) {
 	if len(o.Ports) > 0 { // they change only for the exposed ports of an image, with format 0.13
 		t.Ports = o.Ports
 	}
+	if len(o.Gpus) > 0 {
+		t.Gpus = o.Gpus
+	}
 	if j.noteOutOfMemory(t, o); t.Cause == work.Task_NONE {
 		t.Reason = o.Reason
 	}
@@ -120,6 +123,7 @@ func (j *openJob) leave(t *work.Task, o *work.Outcome) {
 	}
 	t.State, t.EndedMs, t.Exit, t.Sealed = work.Task_PENDING, j.s.Clock(), o.Exit, o.Sealed
 	t.Pid, t.ReadyMs, t.Ports, t.TimedOut, t.Consumed = 0, 0, nil, o.TimedOut, o.Consumed
+	t.Gpus = nil
 	switch {
 	case o.What == work.Outcome_LOST:
 		j.tellOf(t, "lost", t.Reason)
