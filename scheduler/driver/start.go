@@ -153,6 +153,9 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 		if s.FromSbatch() && p.Resolver != nil {
 			host, _ := os.Hostname() // without one there is no default domain
 			p.Resolver = searchNodes(p.Resolver, host)
+			if !s.Private {
+				p.Hosts = slurmHosts(ctx, t)
+			}
 		}
 	}
 	p.findAccount(ctx)

@@ -27,6 +27,11 @@ func (b *Brief) ownsEtc() bool { return b.PrivateNetwork && b.Resolver != nil ||
 // resolver gives the sandbox s.Resolver as its resolv.conf or, if that is nil, the host's. The host's is often a link
 // into /run, which the sandbox does not share.
 func (b *builder) resolver(s *shim) {
+	if s.Hosts != nil && !s.ownsEtc() && s.Runtime == nil {
+		const ours = site + "/hosts"
+		b.do("write", hostsPath, func() error { return os.WriteFile(ours, s.Hosts, 0o644) })
+		b.cover(s, ours, hostsPath)
+	}
 	text := s.Resolver
 	real, err := filepath.EvalSymlinks(ResolverPath)
 	switch {
@@ -50,11 +55,7 @@ func (b *builder) resolver(s *shim) {
 			b.bind(ours, root+real)
 		}
 		if s.Runtime == nil { // a runtime mounts it on the image's file, which nobody replaces
-			b.do("open", ResolverPath, func() error {
-				file, err := os.Open(ours)
-				s.covers = append(s.covers, cover{file, ResolverPath})
-				return err
-			})
+			b.cover(s, ours, ResolverPath)
 		}
 	}
 }
@@ -103,6 +104,14 @@ func mirror(path string, kind fs.FileMode) (err error) {
 type cover struct {
 	file *os.File
 	path string
+}
+
+func (b *builder) cover(s *shim, ours, path string) {
+	b.do("open", path, func() error {
+		file, err := os.Open(ours)
+		s.covers = append(s.covers, cover{file, path})
+		return err
+	})
 }
 
 // keepCovers mounts each cover again after the host has replaced or made its own file. It looks whenever the lease is
