@@ -15,7 +15,9 @@ import (
 
 	"missingos/scheduler/driver/shim"
 	"missingos/scheduler/jobspec"
+	"missingos/srv/dc"
 	"missingos/srv/dc/pathname"
+	"missingos/srv/dc/work"
 )
 
 // lateWarning bounds the wait for a signal that is due before the job has begun. The script needs time to set its trap.
@@ -35,6 +37,9 @@ func (p *Process) provideSlurm() error {
 	if alias := path.Clean(b.Mount); p.Sandbox && b.Mount != "" && alias != shim.TreePath {
 		p.Slurm.TreeAlias = alias
 	}
+	if p.ShmBytes == 0 && s.Need[work.Memory]*dc.MiB > defaultShmBytes() {
+		p.ShmBytes = s.Need[work.Memory] * dc.MiB
+	}
 	p.Reusable = p.Reusable && b.Nodes == 1 && w.Number == 0
 	switch {
 	case p.holdsNode():
@@ -48,6 +53,13 @@ func (p *Process) provideSlurm() error {
 		}
 	}
 	return nil
+}
+
+// defaultShmBytes is the size that the kernel gives a tmpfs.
+func defaultShmBytes() int64 {
+	var info unix.Sysinfo_t
+	_ = unix.Sysinfo(&info) // it does not fail
+	return int64(info.Totalram) * int64(info.Unit) / 2
 }
 
 // findSlurmPrograms takes dc-slurm only from the directory of dcctl, so that both are of one installation.
@@ -69,8 +81,16 @@ func (p *Process) addSlurmEnv(env map[string]string, dir, root string) {
 	t := p.Task()
 	maps.DeleteFunc(env, func(name, _ string) bool {
 		return name == "DC_DIR" || strings.HasPrefix(name, "SLURM_STEP") ||
-			slices.Contains([]string{"PMI_FD", "PMI_RANK", "PMI_SIZE", jobspec.NodesVariable}, name)
+			slices.Contains([]string{"PMI_FD", "PMI_RANK", "PMI_SIZE", jobspec.NodesVariable, jobspec.GPUsVariable}, name)
 	})
+	if len(t.GPUs) > 0 {
+		var numbers []string
+		for _, n := range t.GPUs {
+			numbers = append(numbers, fmt.Sprint(n))
+		}
+		env["SLURM_JOB_GPUS"], env[jobspec.GPUsVariable] = strings.Join(numbers, ","), env["CUDA_VISIBLE_DEVICES"]
+		maps.Copy(env, jobspec.GPUVariables(strings.Split(env[jobspec.GPUsVariable], ",")))
+	}
 	mount, b := cmp.Or(p.Slurm.TreeAlias, root), &t.Spec.Sbatch
 	env["DC_ROOT"], env["DC_MOUNT"], env[jobspec.TaskDirVariable] = root, mount, dir
 	env[jobspec.ShapeVariable] = fmt.Sprintf(jobspec.ShapeFormat, b.Nodes, b.Tasks, b.TasksPerNode, t.Spec.Cores())

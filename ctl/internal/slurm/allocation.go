@@ -19,6 +19,14 @@ const (
 	defaultLimitMiB    = 1024
 )
 
+// A job may have threadsPerCore processes and threads for each core of a node, and at least minThreads. That is half of
+// the kernel's default for all of a machine.
+const (
+	threadsPerCore = 512
+	minThreads     = 4096
+	maxThreads     = 1 << 22 // the kernel's most
+)
+
 // An allocation is a request's resources, worked out for the nodes that the cluster has.
 type allocation struct {
 	layout      jobspec.Sbatch // its nodes, tasks and cores
@@ -33,7 +41,7 @@ var errNoSuchNodes = errors.New("Requested node configuration is not available")
 // allocate chooses the least number of nodes on which the request fits while they are idle.
 func (e *Env) allocate(r *request, nodes []node) (*allocation, error) {
 	a := &allocation{}
-	if err := e.constrain(a, r, nodes); err != nil {
+	if err := cmp.Or(r.deriveTasks(), e.constrain(a, r, nodes)); err != nil {
 		return nil, err
 	}
 	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n node) bool {
@@ -47,24 +55,22 @@ func (e *Env) allocate(r *request, nodes []node) (*allocation, error) {
 	for _, n := range nodes {
 		largest = max(largest, n.capacity[work.CPU])
 	}
-	fitting := 0
+	var fitting []node
 	for count := least; count <= max(least, min(most, len(nodes))); count++ {
 		if a.size(r, count); r.exclusive {
 			a.need[work.CPU] = max(a.need[work.CPU], largest)
 		}
-		fitting = 0
-		for _, n := range nodes {
-			if n.capacity.Covers(&a.need) {
-				fitting++
+		fitting = slices.DeleteFunc(slices.Clone(nodes), func(n node) bool { return !n.capacity.Covers(&a.need) })
+		if len(fitting) >= count {
+			if r.exclusive {
+				e.takeAllGPUs(a, fitting)
 			}
-		}
-		if fitting >= count {
 			return a, nil
 		}
 	}
 	return nil, fmt.Errorf("%w: the job needs %d nodes with %s cores, %s of memory and %d GPUs, and there are %d",
 		errNoSuchNodes, a.layout.Nodes, work.CPU.Format(a.need[work.CPU]), work.Memory.Format(a.need[work.Memory]),
-		a.need[work.GPU], fitting)
+		a.need[work.GPU], len(fitting))
 }
 
 // constrain sets the partition and the conditions on the nodes' labels.
@@ -121,6 +127,8 @@ func (e *Env) nodeRange(r *request) (least, most int, err error) {
 		return 0, 0, fmt.Errorf("%d tasks do not fit on %d nodes with %d on each", r.tasks, most, r.tasksPerNode)
 	case r.array != "" && least > 1:
 		return 0, 0, errors.New("an array of jobs with several nodes is not supported; submit them one by one")
+	case r.tasks == 0 && r.array == "" && r.gpus.per == perJob:
+		return least, max(least, min(most, int(r.gpus.amount))), nil
 	case r.tasks == 0 || r.array != "":
 		return least, least, nil
 	}
@@ -133,14 +141,9 @@ func (a *allocation) size(r *request, nodes int) {
 		Nodes: nodes, Tasks: cmp.Or(r.tasks, nodes*max(1, r.tasksPerNode)),
 		TasksPerNode: r.tasksPerNode, CPUsPerTask: max(1, r.cpusPerTask),
 	}
-	tasks := int64(a.layout.Layout()[0])
-	cores, gpus := tasks*int64(a.layout.CPUsPerTask), r.gpus.amount
-	switch r.gpus.per {
-	case perTask:
-		gpus *= tasks
-	case perJob:
-		gpus = (gpus + int64(nodes) - 1) / int64(nodes)
-	}
+	tasks := a.layout.Layout()[0]
+	gpus := r.gpusOn(0, nodes, tasks)
+	cores := max(int64(tasks)*int64(a.layout.CPUsPerTask), gpus*int64(r.cpusPerGPU))
 	memory := r.memory.amount
 	switch a.unlimited = memory == 0; {
 	case a.unlimited:

@@ -21,6 +21,19 @@ func (o *option) needsValue() bool {
 	return o.value != "" && (o.value[0] != '[' || strings.IndexByte(o.value, ']') < len(o.value)-1)
 }
 
+// laterOptions begin the names of the options that release 0.14 did not have. An abbreviation that was unique there,
+// such as --cpus, keeps its meaning.
+var laterOptions = []string{
+	"accel-bind", "container-", "cores-per-socket", "cpus-per-gpu", "get-user-env", "gpu-freq", "network",
+	"no-container-", "no-kill", "ntasks-per-gpu", "preserve-env", "relative", "sockets-per-node", "spread-job",
+	"use-min-nodes", "whole",
+}
+
+func (o *option) isLater() bool {
+	return slices.ContainsFunc(laterOptions, func(start string) bool { return strings.HasPrefix(o.long, start) }) ||
+		o.long == "wait" && o.value != "" || o.long == "overcommit" && o.help == "" // srun's, and sbatch's
+}
+
 func setFlag(p *bool) func(string) error { return func(string) error { *p = true; return nil } }
 
 func setText(p *string) func(string) error { return func(v string) error { *p = v; return nil } }
@@ -39,6 +52,18 @@ func setCount(p *int) func(string) error {
 		n, err := strconv.ParseUint(v, 10, 24)
 		if err != nil || n == 0 {
 			return fmt.Errorf("%.60q is not a positive number", v)
+		}
+		*p = int(n)
+		return nil
+	}
+}
+
+// setNumber reads a number that may be 0.
+func setNumber(p *int) func(string) error {
+	return func(v string) error {
+		n, err := strconv.ParseUint(v, 10, 24)
+		if err != nil {
+			return fmt.Errorf("%.60q is not a number", v)
 		}
 		*p = int(n)
 		return nil
@@ -103,6 +128,9 @@ func longOption(options []option, word string, args []string) (rest []string, er
 		if strings.HasPrefix(options[i].long, name) {
 			matches = append(matches, &options[i])
 		}
+	}
+	if older := slices.DeleteFunc(slices.Clone(matches), (*option).isLater); len(older) == 1 {
+		matches = older
 	}
 	switch {
 	case len(matches) == 0 || name == "":

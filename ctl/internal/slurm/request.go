@@ -26,6 +26,7 @@ type request struct {
 	exclusive                                         bool
 	gpuType                                           string
 	nodelist, exclude, features                       []string
+	gpuOptions
 
 	array, timeLimit, dependency, signal string
 	hold, noRequeue                      bool
@@ -75,16 +76,12 @@ func (r *request) options() []option {
 		{"mem", 0, "SIZE", "the memory on each node; 0 for no limit", r.setMemory(perNode)},
 		{"mem-per-cpu", 0, "SIZE", "the memory for each core", r.setMemory(perCPU)},
 		{"mem-per-gpu", 0, "SIZE", "the memory for each GPU", r.setMemory(perGPU)},
-		{"gres", 0, "gpu[:N]", "the GPUs on each node", r.setResources},
-		{"gpus", 'G', "N", "the GPUs of the job", r.setGPUs(perJob)},
-		{"gpus-per-node", 0, "N", "the GPUs on each node", r.setGPUs(perNode)},
-		{"gpus-per-task", 0, "N", "the GPUs for each process", r.setGPUs(perTask)},
 		{"tmp", 0, "SIZE", "the disk space on each node", func(v string) (err error) {
 			r.diskMiB, err = parseMiB(v)
 			return err
 		}},
 		{"volume", 0, "TARGET=SOURCE[:OPTION...]", "a volume, as in dc-jobs; may be repeated", r.addVolume},
-		{"exclusive", 0, "", "take all cores of each node", setFlag(&r.exclusive)},
+		{"exclusive", 0, "[user]", "take all cores and GPUs of each node", setFlag(&r.exclusive)},
 		{"nodelist", 'w', "NODES", "use these nodes", setHosts(&r.nodelist)},
 		{"exclude", 'x', "NODES", "do not use these nodes", setHosts(&r.exclude)},
 		{"constraint", 'C', "A[&B]", "use nodes whose labels A and B are true", r.setFeatures},
@@ -99,7 +96,7 @@ func (r *request) options() []option {
 		{"open-mode", 0, "append|truncate", "how those two are opened", r.setOpenMode},
 		{"export", 0, "ALL|NONE|[ALL,]NAME[=VALUE],...", "the variables to pass", setText(&r.export)},
 		{"distribution", 'm', "block", "", func(v string) error {
-			if strings.HasPrefix(v+":", "block:") || strings.HasPrefix(v+":", "*:") {
+			if v, _, _ = strings.Cut(v, ","); strings.HasPrefix(v+":", "block:") || strings.HasPrefix(v+":", "*:") {
 				return nil
 			}
 			return errors.New("only block is supported")
@@ -114,7 +111,7 @@ func (r *request) options() []option {
 		{"wckey", 0, "KEY", "", ignore},
 		{"time-min", 0, "TIME", "", ignore},
 		{"oversubscribe", 's', "", "", ignore},
-	}, r.ignoredOptions())
+	}, r.optionsOfGPUs(), r.ignoredOptions())
 }
 
 // addVolume replaces an earlier volume with that target, so that the command line overrides the script.
@@ -142,7 +139,13 @@ func (r *request) ignoredOptions() []option {
 		{long: "ntasks-per-core", value: "N"},
 		{long: "ntasks-per-socket", value: "N"},
 		{long: "mem-bind", value: "TYPE"},
-		{long: "gpu-bind", value: "TYPE"},
+		{long: "sockets-per-node", value: "N"},
+		{long: "cores-per-socket", value: "N"},
+		{long: "gpu-freq", value: "FREQUENCY"},
+		{long: "network", value: "TYPE"},
+		{long: "spread-job"},
+		{long: "use-min-nodes"},
+		{long: "no-kill", short: 'k', value: "[off]"},
 		{long: "gres-flags", value: "FLAGS"},
 		{long: "cpu-freq", value: "FREQUENCY"},
 		{long: "switches", value: "N"},
@@ -193,7 +196,7 @@ func (r *request) setResources(v string) error {
 	name, count, _ := strings.Cut(strings.TrimPrefix(v, "gres/"), ":")
 	switch {
 	case strings.EqualFold(v, "none"):
-		r.gpus = share{}
+		r.gpus = share{per: perNode}
 		return nil
 	case name != "gpu" || strings.Contains(count, ","):
 		return fmt.Errorf("%.60q: the only resource is gpu", v)
@@ -212,6 +215,9 @@ func (r *request) setGPUs(per unit) func(string) error {
 		}
 		r.gpus.per, r.gpuType = per, m[1]
 		r.gpus.amount, err = jobspec.ParseAmount(work.GPU, cmp.Or(m[2], "1"))
+		if per == perTask {
+			r.gpusPerTask = int(r.gpus.amount)
+		}
 		return err
 	}
 }

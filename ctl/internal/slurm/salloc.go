@@ -127,7 +127,9 @@ func (e *Env) runAllocated(interrupted, ended context.Context, p *stepPlan, j su
 func (e *Env) allocationEnvironment(p *stepPlan, j submitted, dir string) []string {
 	env, b := slices.Clone(e.Environ), &p.spec.Sbatch
 	if e.getenv("SLURM_JOB_ID") != "" {
-		env = slices.DeleteFunc(env, func(entry string) bool { return strings.HasPrefix(entry, "SLURM") })
+		env = slices.DeleteFunc(env, func(entry string) bool {
+			return strings.HasPrefix(entry, "SLURM") || strings.HasPrefix(entry, jobspec.GPUsVariable+"=")
+		})
 	}
 	ofJob := p.spec.SlurmEnv(jobspec.Instance{Attempt: &work.Attempt{Job: j.id}, User: p.names["u"]})
 	maps.Copy(ofJob, p.spec.Env)

@@ -39,6 +39,11 @@ func (b *batchOptions) options() []option {
 			return nil
 		}},
 		{"wait-all-nodes", 0, "0|1", "", ignore},
+		{"overcommit", 'O', "", "", ignore}, // each task still gets its cores
+		{"get-user-env", 0, "[MODE]", "", func(string) error {
+			b.ignored = append(b.ignored, "--get-user-env")
+			return nil
+		}},
 		{"ignore-pbs", 0, "", "", ignore},
 		{"verbose", 'v', "", "", ignore},
 	})
@@ -49,12 +54,14 @@ var inputVariables = [][2]string{
 	{"ACCOUNT", "account"},
 	{"ARRAY_INX", "array"},
 	{"CONSTRAINT", "constraint"},
+	{"CPUS_PER_GPU", "cpus-per-gpu"},
 	{"ERROR", "error"},
 	{"EXCLUSIVE", "exclusive"},
 	{"EXPORT", "export"},
 	{"GPUS", "gpus"},
 	{"GPUS_PER_NODE", "gpus-per-node"},
 	{"GPUS_PER_TASK", "gpus-per-task"},
+	{"GPU_BIND", "gpu-bind"},
 	{"GRES", "gres"},
 	{"INPUT", "input"},
 	{"JOB_NAME", "job-name"},

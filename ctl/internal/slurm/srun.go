@@ -37,8 +37,8 @@ func srun(ctx context.Context, e *Env, args []string) error {
 		return errors.New("no command was given")
 	case o.jobID != "" && o.jobID != id:
 		return errors.New("--jobid is supported only with srun's own job; enter another one with dcctl job exec")
-	case o.gpus.amount > 0 && (id != "" || o.gpus.per == perTask):
-		e.warnf("the GPUs of a node are not divided: each task sees all that the job has there")
+	case o.wantsPMIx && !o.quiet:
+		e.warnf("--mpi=pmix is read as pmi2; start programs of Open MPI with mpirun")
 	}
 	here, err := os.Getwd()
 	if err != nil && !filepath.IsAbs(o.chdir) {
@@ -66,7 +66,7 @@ func srun(ctx context.Context, e *Env, args []string) error {
 
 // ownJob reads what the task driver has said about the job. Its nodes may have no names yet.
 func (e *Env) ownJob() (*jobShare, error) {
-	a, count := &jobShare{job: e.getenv("DC_JOB")}, 0
+	a, count := &jobShare{job: e.getenv("DC_JOB"), gpus: e.ownGPUs()}, 0
 	shape := e.getenv(jobspec.ShapeVariable)
 	_, err := fmt.Sscanf(shape, jobspec.ShapeFormat, &count, &a.jobTasks, &a.jobTasksPerNode, &a.cores)
 	if err != nil || min(count, a.jobTasks, a.cores) < 1 || a.jobTasksPerNode < 0 || count > dc.MaxPlanSteps {
@@ -99,6 +99,7 @@ func (e *Env) runInJob(interrupted context.Context, p *stepPlan, id string) (err
 	if tasks, _ := strconv.Atoi(e.getenv("SLURM_NTASKS")); tasks > 0 {
 		p.jobTasks = tasks
 	}
+	e.inheritGPUs(p)
 	l, err := p.plan(p.stepOptions)
 	if err != nil {
 		return fmt.Errorf("%s %s: %w", "Unable to create step for job", id, err)
@@ -115,7 +116,7 @@ func (e *Env) runInJob(interrupted context.Context, p *stepPlan, id string) (err
 		return err
 	}
 	defer r.file.Close()
-	p.id, p.used, p.ranks = r.id, r.nodes, l.ranks
+	p.id, p.used, p.ranks, p.taken = r.id, r.nodes, l.ranks, r.gpus
 	p.names = map[string]string{
 		"j": id, "A": cmp.Or(e.getenv("SLURM_ARRAY_JOB_ID"), id), "a": cmp.Or(e.getenv("SLURM_ARRAY_TASK_ID"), "0"),
 		"u": e.getenv("SLURM_JOB_USER"), "x": e.getenv("SLURM_JOB_NAME"),

@@ -21,6 +21,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/work"
 )
 
 // The script of a job that srun submits waits for the step's exit status, and exits with that. srun sends it through a
@@ -166,7 +167,12 @@ func (e *Env) awaitAllocation(interrupted context.Context, p *stepPlan, j submit
 	for node := range hosts {
 		p.used = append(p.used, node)
 	}
-	return nil
+	p.jobShare.gpus = int(spec.Need[work.GPU])
+	counts, err := p.planGPUs(p.stepOptions, p.ranks)
+	for _, count := range counts {
+		p.taken = append(p.taken, firstGPUs(count))
+	}
+	return err
 }
 
 // awaitResult is the script of a job that srun has submitted.

@@ -21,6 +21,7 @@ type stepPlan struct {
 	id    int
 	used  []int         // the nodes
 	ranks []int         // on each of them
+	taken [][]int       // its GPUs on each of them; see reservation
 	local int           // the node whose task runs srun, or -1
 	spec  *jobspec.Spec // of the job, if this process has submitted it
 	// names has what the symbols of file name patterns stand for, where that is the same for all steps.
@@ -111,8 +112,15 @@ func (p *stepPlan) launches(env []string, mount string) (all []launch) {
 		}
 	}
 	set(p.id, "SLURM_STEP_ID", "SLURM_STEPID")
-	set(total, "SLURM_NTASKS", "SLURM_NPROCS", "SLURM_STEP_NUM_TASKS")
-	set(len(names), "SLURM_NNODES", "SLURM_STEP_NUM_NODES")
+	set(total, "SLURM_STEP_NUM_TASKS")
+	set(len(names), "SLURM_STEP_NUM_NODES")
+	if !p.preserveEnv {
+		set(total, "SLURM_NTASKS", "SLURM_NPROCS")
+		set(len(names), "SLURM_NNODES")
+	}
+	for name, value := range p.gpuVariables {
+		set(value, name)
+	}
 	set(strings.Join(names, ","), "SLURM_STEP_NODELIST")
 	set(jobspec.Repeated(p.ranks), "SLURM_TASKS_PER_NODE", "SLURM_STEP_TASKS_PER_NODE")
 	if p.cpusPerTask > 0 {
@@ -120,6 +128,9 @@ func (p *stepPlan) launches(env []string, mount string) (all []launch) {
 	}
 	if common.PMI {
 		set(total, "PMI_SIZE")
+	}
+	if common.PMI && total > 1 && !p.startsLauncher() {
+		env = append(env, noPMIx)
 	}
 	first := 0
 	for node, count := range p.ranks {

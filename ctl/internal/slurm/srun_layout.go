@@ -26,6 +26,7 @@ type jobShare struct {
 	job   string   // its directory in /dc/jobs
 	hosts []string // node i is that of its task i, unless it is an array
 	cores int      // on each node
+	gpus  int      // likewise
 
 	jobTasks, jobTasksPerNode int // the defaults of a step
 }
@@ -34,6 +35,7 @@ type jobShare struct {
 type stepLayout struct {
 	ranks    []int // on each node that it uses
 	cores    int   // for each rank
+	gpus     []int // on each node that it uses; nil if it shares all
 	allowed  []int // the nodes that it may use
 	required []int // those of them that it must use
 }
@@ -44,7 +46,7 @@ var errTooManyCores = errors.New("More processors requested than permitted")
 func (a *jobShare) plan(o *stepOptions) (*stepLayout, error) {
 	l := &stepLayout{cores: max(1, o.cpusPerTask)}
 	for i, name := range a.hosts {
-		if !slices.Contains(o.exclude, name) {
+		if i >= o.firstNode && !slices.Contains(o.exclude, name) {
 			if l.allowed = append(l.allowed, i); slices.Contains(o.nodelist, name) {
 				l.required = append(l.required, i)
 			}
@@ -80,16 +82,19 @@ func (a *jobShare) plan(o *stepOptions) (*stepLayout, error) {
 	case most > max(fit, maxRanksPerNode):
 		return nil, fmt.Errorf("more than %d tasks on a node (maxRanksPerNode)", maxRanksPerNode)
 	}
-	return l, nil
+	var err error
+	l.gpus, err = a.planGPUs(o, l.ranks)
+	return l, err
 }
 
-// choose returns the nodes for l.ranks, or nil if too few are free. take tries to get cores on a node.
-func (l *stepLayout) choose(take func(node, cores int) bool) (nodes []int) {
+// choose returns the nodes for l.ranks, or nil if too few are free. take tries to get, on a node, what
+// l.ranks[i] need.
+func (l *stepLayout) choose(take func(node, i int) bool) (nodes []int) {
 	for _, node := range l.allowed {
 		_, required := slices.BinarySearch(l.required, node)
 		later, _ := slices.BinarySearch(l.required, node+1)
 		switch room := len(l.ranks) - len(nodes) - len(l.required[later:]); {
-		case room > 0 && take(node, l.ranks[len(nodes)]*l.cores):
+		case room > 0 && take(node, len(nodes)):
 			nodes = append(nodes, node)
 		case required:
 			return nil
@@ -105,7 +110,8 @@ func (l *stepLayout) choose(take func(node, cores int) bool) (nodes []int) {
 type reservation struct {
 	id    int
 	nodes []int
-	file  *os.File // has a lock on one byte for each core, which the kernel releases however srun ends
+	gpus  [][]int  // on each of them, as positions among the job's; nil if it shares all
+	file  *os.File // has a lock on one byte for each core and GPU, which the kernel releases however srun ends
 }
 
 // stepsDir is where the steps of a task keep their state.
@@ -118,8 +124,8 @@ func (e *Env) stepsDir() (string, error) {
 	return dir, os.MkdirAll(dir, 0o700)
 }
 
-// reserve waits until other steps leave enough cores, unless the step is to overlap with them. busy is called when it
-// begins to wait.
+// reserve waits until other steps leave enough cores and GPUs, unless the step is to overlap with them. busy is called
+// when it begins to wait.
 func (a *jobShare) reserve(
 	ctx context.Context, dir string, l *stepLayout, overlap bool, busy func(),
 ) (*reservation, error) {
@@ -151,24 +157,25 @@ func (a *jobShare) tryReserve(r *reservation, l *stepLayout, overlap bool) error
 	if err := unix.Flock(int(fd), unix.LOCK_EX); err != nil {
 		return err
 	}
-	lock := func(kind int16, node, first, count int) bool {
-		span := &unix.Flock_t{Type: kind, Start: int64(node*a.cores + first), Len: int64(count)}
-		return unix.FcntlFlock(fd, unix.F_OFD_SETLK, span) == nil
-	}
-	r.nodes = l.choose(func(node, cores int) bool {
-		if overlap {
-			return true
+	r.nodes = l.choose(func(node, i int) bool {
+		var gpus []int
+		if l.gpus != nil {
+			gpus = firstGPUs(l.gpus[i])
 		}
-		left := min(cores, a.cores)
-		for core := 0; core < a.cores && left > 0; core++ {
-			if lock(unix.F_WRLCK, node, core, 1) {
-				left--
+		if !overlap {
+			cores, ok := byteRange{fd, node * a.cores, a.cores}, false
+			if _, ok = cores.take(min(l.ranks[i]*l.cores, a.cores)); !ok {
+				return false
+			}
+			if gpus, ok = (byteRange{fd, len(a.hosts)*a.cores + node*a.gpus, a.gpus}).take(len(gpus)); !ok {
+				cores.release()
+				return false
 			}
 		}
-		if left > 0 {
-			lock(unix.F_UNLCK, node, 0, a.cores)
+		if l.gpus != nil {
+			r.gpus = append(r.gpus, gpus)
 		}
-		return left == 0
+		return true
 	})
 	if r.nodes == nil {
 		return nil
@@ -178,4 +185,30 @@ func (a *jobShare) tryReserve(r *reservation, l *stepLayout, overlap bool) error
 		_, err = r.file.WriteAt([]byte(strconv.Itoa(r.id+1)), 0)
 	}
 	return errors.Join(err, unix.Flock(int(fd), unix.LOCK_UN))
+}
+
+// A byteRange stands for the cores or the GPUs of a node, in the file of a reservation.
+type byteRange struct {
+	fd          uintptr
+	first, size int
+}
+
+// take locks so many bytes, or none, and returns their positions.
+func (b byteRange) take(count int) (taken []int, ok bool) {
+	for at := 0; at < b.size && len(taken) < count; at++ {
+		span := &unix.Flock_t{Type: unix.F_WRLCK, Start: int64(b.first + at), Len: 1}
+		if unix.FcntlFlock(b.fd, unix.F_OFD_SETLK, span) == nil {
+			taken = append(taken, at)
+		}
+	}
+	if len(taken) < count {
+		b.release()
+		return nil, false
+	}
+	return taken, true
+}
+
+func (b byteRange) release() {
+	span := &unix.Flock_t{Type: unix.F_UNLCK, Start: int64(b.first), Len: int64(b.size)}
+	_ = unix.FcntlFlock(b.fd, unix.F_OFD_SETLK, span) // or else closing the file does it
 }

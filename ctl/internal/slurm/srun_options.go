@@ -1,6 +1,7 @@
 package slurm
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -17,6 +18,10 @@ type stepOptions struct {
 	label, unbuffered, quiet       bool
 	killOnBadExit, noPMI, terminal bool
 	overlap, overcommit            bool
+	wantsPMIx, externalLauncher    bool
+	preserveEnv                    bool
+	inheritedGPUs                  bool // their number comes from the job's options
+	waitSeconds, firstNode         int
 }
 
 func (o *stepOptions) options(e *Env) []option {
@@ -27,6 +32,9 @@ func (o *stepOptions) options(e *Env) []option {
 			o.killOnBadExit = v != "0"
 			return nil
 		}},
+		{"wait", 'W', "SECONDS", "kill all tasks so long after the first has ended", setNumber(&o.waitSeconds)},
+		{"relative", 'r', "N", "leave out the job's first N nodes", setNumber(&o.firstNode)},
+		{"preserve-env", 'E', "", "keep the job's SLURM_NNODES and SLURM_NTASKS", setFlag(&o.preserveEnv)},
 		{"mpi", 0, "TYPE", "pmi2 (the default), none or list", func(v string) error { return o.setMPI(e, v) }},
 		{"overlap", 0, "", "share cores with other steps", setFlag(&o.overlap)},
 		{"overcommit", 'O', "", "allow a step more tasks than cores", setFlag(&o.overcommit)},
@@ -36,29 +44,19 @@ func (o *stepOptions) options(e *Env) []option {
 		{"cpu-bind", 0, "TYPE", "", ignore},
 		{"cpu_bind", 0, "TYPE", "", ignore},
 		{"exact", 0, "", "", ignore},
-		{"external-launcher", 0, "", "", ignore},
+		{"accel-bind", 0, "TYPE", "", ignore},
+		{"whole", 0, "", "", ignore},
+		{"external-launcher", 0, "", "", setFlag(&o.externalLauncher)},
 		{"disable-status", 'X', "", "", ignore},
 		{"quit-on-interrupt", 0, "", "", ignore},
 		{"verbose", 'v', "", "", ignore},
 	})
 }
 
-func (o *stepOptions) setMPI(e *Env, v string) error {
-	switch v {
-	case "list":
-		fmt.Fprint(e.Stdout, "MPI plugin types are...\n\tnone\n\tpmi2\n")
-		return exitStatus(0)
-	case "none", "pmi2":
-		o.noPMI = v == "none"
-		return nil
-	}
-	return fmt.Errorf("%.60q is not supported; pmi2 serves programs that speak PMI-1, as MPICH's do", v)
-}
-
 // stepVariables are the environment variables that stand for options of srun.
 var stepVariables = map[string]string{
 	"SRUN_CPUS_PER_TASK": "cpus-per-task", "SRUN_EXPORT_ENV": "export",
-	"SLURM_KILL_BAD_EXIT": "kill-on-bad-exit", "SLURM_MPI_TYPE": "mpi",
+	"SLURM_KILL_BAD_EXIT": "kill-on-bad-exit", "SLURM_MPI_TYPE": "mpi", "SLURM_WAIT": "wait",
 }
 
 // readStep returns the options, of which those of the command line take precedence, and the command.
@@ -70,7 +68,7 @@ func (e *Env) readStep(args []string) (o *stepOptions, command []string, err err
 		}
 	}
 	command, err = e.parse(o.options(e), args, afterOptions)
-	return o, command, err
+	return o, command, cmp.Or(err, o.deriveTasks())
 }
 
 // duration returns the time limit, or 0.

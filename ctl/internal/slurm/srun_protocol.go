@@ -16,11 +16,15 @@ type launch struct {
 
 	Label                   int // the width of the ranks' numbers before their lines; 0 for none
 	Unbuffered, Append, PMI bool
+
+	DividesGPUs bool // each rank sees only its GPUs, and not all of the job's
+	StepGPUs    int  // then, how many the step has on this node
 }
 
 type rankLaunch struct {
 	Number int
 	Env    []string
+	GPUs   []int     // positions among the job's on this node
 	Files  [3]string // for its standard streams; "" connects one to srun
 }
 

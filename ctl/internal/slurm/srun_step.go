@@ -50,6 +50,7 @@ type step struct {
 	aborted, killed   bool
 	lost              []*helper
 	term, kill, leave <-chan time.Time // when to send SIGTERM, to send SIGKILL, and to stop waiting
+	overdue           <-chan time.Time // when the time of --wait is over
 }
 
 // A helper is srun's end of the link to a node.
@@ -90,7 +91,9 @@ func (s *step) run(ctx context.Context, env []string) (int, error) {
 		}
 	}
 	defer signal.Stop(signals)
-	s.start(s.launches(env, mount))
+	launches := s.launches(env, mount)
+	s.bindGPUs(launches)
+	s.start(launches)
 	var limit <-chan time.Time
 	if d := s.duration(); d > 0 && s.spec == nil { // else it is the job's
 		limit = time.After(d)
@@ -107,6 +110,10 @@ func (s *step) run(ctx context.Context, env []string) (int, error) {
 			s.e.report(fmt.Errorf("*** STEP %s.%d CANCELLED DUE TO TIME LIMIT ***", s.names["j"], s.id))
 			s.status = max(s.status, 1)
 			s.terminate(unix.SIGTERM)
+		case <-s.overdue:
+			if !s.killed && slices.ContainsFunc(s.helpers, func(h *helper) bool { return h.running > 0 }) {
+				s.abort(fmt.Errorf("First task exited %ds ago", s.waitSeconds))
+			}
 		case <-s.term:
 			s.terminate(unix.SIGTERM)
 		case <-s.kill:
@@ -278,6 +285,9 @@ func (s *step) noteExit(h *helper, rank int, ws syscall.WaitStatus) {
 	}
 	if !s.aborted {
 		s.status = max(s.status, status)
+	}
+	if s.waitSeconds > 0 && s.overdue == nil {
+		s.overdue = time.After(time.Duration(s.waitSeconds) * time.Second)
 	}
 	terminating := s.kill != nil || s.term != nil // then each rank may take its time
 	if err := s.pmi.Exited(rank); err != nil && !terminating {

@@ -105,6 +105,9 @@ func (e *Env) translate(ctx context.Context, r *request, a *allocation) (specTex
 	for _, resource := range []work.Resource{work.CPU, work.Disk, work.GPU} {
 		spec.text(resource.String(), resource.Format(a.need[resource]))
 	}
+	if threads := roundedCores(a.need[work.CPU]) * threadsPerCore; threads > minThreads {
+		spec.add(fmt.Sprint("pids: ", min(threads, maxThreads)))
+	}
 	var constraints []string
 	for _, c := range a.constraints {
 		constraints = append(constraints, c.String())
@@ -139,6 +142,7 @@ func (e *Env) translate(ctx context.Context, r *request, a *allocation) (specTex
 func (e *Env) environment(r *request, a *allocation, where *locations) (all []string) {
 	env := e.exported(r.export)
 	e.addInherited(env, r)
+	maps.Copy(env, r.gpuVariables)
 	given := func(name string, n int64) {
 		if n > 0 {
 			env[name] = strconv.FormatInt(n, 10)
@@ -178,9 +182,11 @@ var neverExported = []string{"DC_DIR", "DC_MOUNT", "DC_ROOT", allocationVariable
 // exported returns the submitter's variables that the value of --export selects.
 func (e *Env) exported(export string) map[string]string {
 	own, inJob := map[string]string{}, e.getenv("SLURM_JOB_ID") != ""
+	hasGPUs := e.getenv(jobspec.GPUsVariable) != ""
 	for _, entry := range e.Environ {
 		name, value, _ := strings.Cut(entry, "=")
-		ofJob := inJob && (strings.HasPrefix(name, "SLURM") || strings.HasPrefix(name, "PMI_"))
+		ofJob := inJob && (strings.HasPrefix(name, "SLURM") || strings.HasPrefix(name, "PMI_")) || entry == noPMIx ||
+			hasGPUs && slices.Contains([]string{jobspec.GPUsVariable, "ROCR_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL"}, name)
 		if !ofJob && !slices.Contains(neverExported, name) {
 			own[name] = value
 		}
