@@ -172,7 +172,8 @@ type element struct {
 	restarts uint32
 
 	// These are set once it has been placed.
-	nodes   []string // in the order of its tasks
+	nodes   []string   // in the order of its tasks
+	gpus    [][]uint32 // on each of them, while it runs
 	startMs int64
 	// These are set once it has ended. exit is that of a task: see dc-jobs.
 	endMs int64

@@ -25,6 +25,7 @@ type node struct {
 	state              string // work.NodeUp, work.NodeDraining or work.NodeDown
 	capacity, reserved work.Amount
 	labels             map[string]string
+	gpus               []work.NodeGPU // those that are held, by jobs that the caller may read
 }
 
 // label returns "" for a label that the node lacks.
@@ -49,7 +50,7 @@ func (e *Env) nodes(ctx context.Context) ([]node, error) {
 		if _, taken := byName[l.Name]; l.State == work.NodeDown && (taken || e.hasLeft(l.Name)) {
 			continue
 		}
-		byName[l.Name] = node{l.Name, l.State, l.Capacity.Amount(), l.Reserved.Amount(), l.Labels}
+		byName[l.Name] = node{l.Name, l.State, l.Capacity.Amount(), l.Reserved.Amount(), l.Labels, l.GPUs}
 	}
 	return slices.SortedFunc(maps.Values(byName), func(a, b node) int { return cmp.Compare(a.name, b.name) }), ctx.Err()
 }

@@ -82,9 +82,8 @@ func (r jobRow) record(details bool) (lines record) {
 		lines.addf("BatchHost=%s", r.batchHost())
 	}
 	lines.addf("NumNodes=%d NumCPUs=%d NumTasks=%d CPUs/Task=%d", r.nodeCount(), r.cores(), j.Processes, j.CPUsPerTask)
-	if lines.addf("TRES=%s", r.resources()); details && len(r.nodes) > 0 {
-		lines.addf("  Nodes=%s Mem=%d GRES=%s", r.nodeList(), r.memoryPerNode(),
-			strings.TrimPrefix(strings.TrimPrefix(r.gpusPerNode(), "gres:"), "N/A"))
+	if lines.addf("TRES=%s", r.resources()); details {
+		r.addNodeDetails(&lines)
 	}
 	lines.addf("MinCPUsNode=%d MinMemoryNode=%s MinTmpDiskNode=%s", r.coresPerNode(),
 		work.Memory.Format(r.memoryPerNode()), work.Disk.Format(j.Need.DiskMiB))
@@ -118,12 +117,12 @@ func (c *controlCall) showNodes(ctx context.Context, args []string) error {
 		if byName[name] == nil {
 			return c.notFound("Node", name)
 		}
-		records = append(records, byName[name].record())
+		records = append(records, byName[name].record(c.details))
 	}
 	return c.printRecords(records)
 }
 
-func (n *node) record() (lines record) {
+func (n *node) record(details bool) (lines record) {
 	state := strings.ToUpper(n.load())
 	switch n.state {
 	case work.NodeDown:
@@ -138,7 +137,9 @@ func (n *node) record() (lines record) {
 	lines.addf("CPUAlloc=%d CPUEfctv=%d CPUTot=%[2]d", n.usedCores(), n.cores())
 	lines.addf("AvailableFeatures=%s", n.features())
 	lines.addf("ActiveFeatures=%s", n.features())
-	lines.addf("Gres=%s", n.gres())
+	if lines.addf("Gres=%s", n.gres()); details && n.capacity[work.GPU] > 0 {
+		lines.addf("GresUsed=%s", n.gresUsed())
+	}
 	lines.addf("NodeHostName=%s", n.name)
 	lines.addf("RealMemory=%d AllocMem=%d Sockets=%d", n.memory(), n.reserved[work.Memory], n.cores())
 	lines.addf("State=%s ThreadsPerCore=1 TmpDisk=%d", state, n.disk())

@@ -112,6 +112,7 @@ var nodeFields = fields[nodeRow]{
 	{"%f", "Features", "AVAIL_FEATURES", 0, ofFirst((*node).features)},
 	{"%b", "features_act", "ACTIVE_FEATURES", 0, ofFirst((*node).features)},
 	{"%G", "Gres", "GRES", 0, ofFirst((*node).gres)},
+	{"", "GresUsed", "GRES_USED", 0, ofFirst((*node).gresUsed)},
 	{"%g", "Groups", "GROUPS", 0, fixed[nodeRow]("all")},
 	{"%m", "Memory", "MEMORY", 0, leastOf((*node).memory)},
 	{"%A", "NodeAI", "NODES(A/I)", 0, func(r nodeRow) string { return strings.Join(r.nodeStates()[:2], "/") }},

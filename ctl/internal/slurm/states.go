@@ -96,6 +96,7 @@ func (el *element) setTask(t *work.BatchTask) {
 	el.state, el.reason = taskState(t, el.job.Paused)
 	if el.startMs, el.endMs = t.PlacedMs, t.EndedMs; t.Attempt > 0 {
 		el.nodes, el.restarts = []string{t.Node}, t.Attempt-1
+		el.gpus = [][]uint32{t.GPUs}
 	}
 	el.usage = t.Usage
 	if t.Exit != nil {
@@ -131,9 +132,10 @@ func taskState(t *work.BatchTask, paused bool) (_ state, reason string) {
 // the script, so it decides unless only another task has failed.
 func (j *job) joinTasks() element {
 	whole := j.elements[0]
-	whole.nodes, whole.usage = nil, work.BatchUsage{}
+	whole.nodes, whole.gpus, whole.usage = nil, nil, work.BatchUsage{}
 	for _, el := range j.elements {
 		whole.nodes, whole.startMs = append(whole.nodes, el.nodes...), cmp.Or(whole.startMs, el.startMs)
+		whole.gpus = append(whole.gpus, el.gpus...)
 		whole.usage.UserMicros += el.usage.UserMicros
 		whole.usage.SystemMicros += el.usage.SystemMicros
 		whole.usage.MaxRSSBytes = max(whole.usage.MaxRSSBytes, el.usage.MaxRSSBytes)
