@@ -130,7 +130,7 @@ func (p *stepPlan) launches(env []string, mount string) (all []launch) {
 		set(total, "PMI_SIZE")
 	}
 	if common.PMI && total > 1 && !p.startsLauncher() {
-		env = append(env, noPMIx)
+		env = append(env, noPMIx, onlyPMI1)
 	}
 	first := 0
 	for node, count := range p.ranks {

@@ -9,6 +9,9 @@ import (
 // server it takes each rank for a whole program. It does not if a namespace comes without a rank. mpirun sets both.
 const noPMIx = "PMIX_NAMESPACE=srun-does-not-serve-pmix"
 
+// onlyPMI1 goes with noPMIx. Otherwise MPICH 5 aborts, because it finds the variables of two protocols.
+const onlyPMI1 = "MPIR_CVAR_PMI_VERSION=1"
+
 func (o *stepOptions) setMPI(e *Env, v string) error {
 	switch {
 	case v == "list":
