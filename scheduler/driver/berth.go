@@ -130,6 +130,7 @@ func (p *Process) follow() {
 		if gone && p.bury() && !p.vacated && p.closeDisks() {
 			p.announce(func(e Extension) func(*Process) { return e.Ending })
 			d.leave(p)
+			p.removeStepChanges()
 		}
 	})
 }

@@ -150,6 +150,9 @@ func (p *Process) hear() (vacant bool) {
 			p.silent.Store(n.Silent)
 			return n.Vacant
 		}
+		for range n.ImagesWanted {
+			p.driver.follows.Go(p.serveStepImage)
+		}
 		chans.Wake(p.wrote)
 		p.announce(func(e Extension) func(*Process) { return e.Wrote })
 	}

@@ -221,6 +221,9 @@ func (d *Driver) Prune(now time.Time, needed func(name string) bool) error {
 	used := map[string]bool{}
 	for _, p := range d.processes() {
 		used[filepath.Join(p.dir, p.Image)] = true
+		for _, root := range p.stepImages() {
+			used[root] = true
+		}
 	}
 	return errors.Join(err, d.images.Prune(now, used), d.pruneAccounts(now))
 }

@@ -36,6 +36,7 @@ type request struct {
 	appends                      bool
 	export                       string
 	propagate, volumes           []string
+	container                    container
 
 	// What the job runs, and the path of that for scontrol.
 	script, command string
@@ -111,7 +112,7 @@ func (r *request) options() []option {
 		{"wckey", 0, "KEY", "", ignore},
 		{"time-min", 0, "TIME", "", ignore},
 		{"oversubscribe", 's', "", "", ignore},
-	}, r.optionsOfGPUs(), r.ignoredOptions())
+	}, r.optionsOfGPUs(), r.container.options(), r.ignoredOptions())
 }
 
 // addVolume replaces an earlier volume with that target, so that the command line overrides the script.

@@ -46,6 +46,9 @@ func salloc(ctx context.Context, e *Env, args []string) error {
 	if err != nil {
 		return err
 	}
+	if err := e.completeContainer(&o.request); err != nil {
+		return err
+	}
 	if len(command) == 0 {
 		command = []string{cmp.Or(e.getenv("SHELL"), "/bin/sh")}
 	}
@@ -141,7 +144,7 @@ func (e *Env) allocationEnvironment(p *stepPlan, j submitted, dir string) []stri
 	}
 	shape := fmt.Sprintf(jobspec.ShapeFormat, b.Nodes, b.Tasks, b.TasksPerNode, p.spec.Cores())
 	env = append(env, allocationVariable+"="+j.name, jobspec.TaskDirVariable+"="+dir, jobspec.ShapeVariable+"="+shape)
-	return append(env, nodeListVariables(p.hosts)...)
+	return slices.Concat(env, p.container.environment(), nodeListVariables(p.hosts))
 }
 
 // enterAllocation prepares a step that srun starts from below salloc.

@@ -140,6 +140,10 @@ func (e *Env) readBatch(args []string) (*batchOptions, error) {
 	if _, err := e.parse(options, args, afterOptions); err != nil {
 		return nil, err
 	}
+	if err := e.completeContainer(&b.request); err != nil {
+		return nil, err
+	}
+	b.script = b.container.wrapScript(b.script)
 	b.name = cmp.Or(b.name, "sbatch")
 	if b.stdout == "" {
 		if b.stdout = "slurm-%j.out"; b.array != "" {

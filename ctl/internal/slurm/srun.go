@@ -52,11 +52,20 @@ func srun(ctx context.Context, e *Env, args []string) error {
 	}
 	interrupted, stop := signal.NotifyContext(ctx, ending...)
 	defer stop()
+	if err := e.completeContainer(&o.request); err != nil {
+		return err
+	}
+	if err := e.pinImage(interrupted, &o.container, o.quiet); err != nil {
+		return err
+	}
 	p := &stepPlan{stepOptions: o, argv: command}
 	if id == "" {
 		return e.runAsJob(interrupted, p, func(ended context.Context, _ submitted) (int, error) {
 			if p.terminal {
 				return e.openTerminal(interrupted, p)
+			}
+			if err := e.unpackImage(interrupted, p, p.used...); err != nil {
+				return 0, err
 			}
 			return (&step{stepPlan: p, e: e}).run(ended, nodeListVariables(p.hosts))
 		})
@@ -120,6 +129,9 @@ func (e *Env) runInJob(interrupted context.Context, p *stepPlan, id string) (err
 	p.names = map[string]string{
 		"j": id, "A": cmp.Or(e.getenv("SLURM_ARRAY_JOB_ID"), id), "a": cmp.Or(e.getenv("SLURM_ARRAY_TASK_ID"), "0"),
 		"u": e.getenv("SLURM_JOB_USER"), "x": e.getenv("SLURM_JOB_NAME"),
+	}
+	if err := e.unpackImage(interrupted, p, p.used...); err != nil {
+		return err
 	}
 	s := &step{stepPlan: p, e: e}
 	status, err := s.run(context.WithoutCancel(interrupted), e.stepEnvironment(p.export))

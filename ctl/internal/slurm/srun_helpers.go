@@ -48,6 +48,12 @@ func (e *Env) runAsHelper(ctx context.Context, args []string) error {
 		return e.runOnTerminal(args[0], args[1], args[2], args[3:])
 	case verb == "limit" && len(args) > 2:
 		return e.runLimited(args[0], args[1], args[2:])
+	case verb == "container-unpack" && len(args) == 1:
+		return e.unpackHere(ctx, args[0])
+	case verb == "container-image" && len(args) > 1:
+		return e.runHelperInImage(args[0], args[1:])
+	case verb == "container-script" && len(args) > 1:
+		return e.runScriptInImage(ctx, args[0], args[1], args[2:])
 	case verb == MountHelper:
 		return e.printMount()
 	case verb == "ping":

@@ -128,12 +128,15 @@ func (e *Env) runInNewJob(interrupted, ended context.Context, p *stepPlan, j sub
 func (e *Env) openTerminal(interrupted context.Context, p *stepPlan) (status int, err error) {
 	mount, _ := e.Mount() // it has been found
 	args := append([]string{"terminal", mount, p.chdir, strings.Join(p.hosts, ",")}, p.argv...)
+	if err := e.unpackImage(interrupted, p, 0); err != nil {
+		return 0, err
+	}
 	var l link
 	_, err = chans.Await(interrupted, 0, func() (err error) {
-		l, err = e.detach(p.job, 0, "pty")
+		l, err = e.detach(p.job, 0, p.container.around("pty")...)
 		return err
 	})
-	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
+	if err != nil && (!errors.Is(err, errors.ErrUnsupported) || p.container.Image != "") {
 		return 0, err
 	}
 	if l != nil {
@@ -208,7 +211,7 @@ func (e *Env) passResult() error {
 
 // runOnTerminal becomes the command of srun --pty. It is no step, so it can start steps on all cores.
 func (e *Env) runOnTerminal(mount, dir, nodes string, command []string) error {
-	n := &nodeStep{e: e, launch: launch{Mount: mount, Dir: dir, Umask: 0o022, Inherit: true}}
+	n := &nodeStep{e: e, launch: launch{Mount: mount, Dir: dir, Umask: 0o022, Inherit: true, Command: command}}
 	if mask, ok := jobspec.ParseUmask(e.getenv(jobspec.UmaskVariable)); ok {
 		n.Umask = mask
 	}
@@ -218,6 +221,7 @@ func (e *Env) runOnTerminal(mount, dir, nodes string, command []string) error {
 	}
 	e.Environ = nil
 	e.setenv(append(env, nodeListVariables(strings.Split(nodes, ","))...)...)
+	command = n.Command // an image may have put its entrypoint first
 	program, err := exec.LookPath(command[0])
 	if err == nil || errors.Is(err, exec.ErrDot) {
 		err = unix.Exec(program, command, e.Environ)

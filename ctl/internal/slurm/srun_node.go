@@ -110,6 +110,9 @@ func (n *nodeStep) enterDir() ([]string, error) {
 		return nil, err
 	}
 	unix.Umask(n.Umask)
+	if err := n.enterImage(); err != nil {
+		return nil, err
+	}
 	dir := n.local(n.Dir)
 	if err := os.Chdir(dir); err != nil {
 		dir = e.getenv(jobspec.TaskDirVariable)

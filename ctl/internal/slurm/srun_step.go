@@ -160,10 +160,10 @@ func (s *step) start(launches []launch) {
 // converse starts a helper, and passes on what it says until it ends.
 func (s *step) converse(h *helper) (err error) {
 	var l link
-	if h.node == s.local {
+	if h.node == s.local && s.container.Image == "" { // srun may be in an image, whose mounts are not the job's
 		l, err = s.e.startHelper("step")
 	} else {
-		l, err = s.e.connect(s.job, h.node, "step")
+		l, err = s.e.connect(s.job, s.taskOf(s.e, h.node), s.container.around("step")...)
 	}
 	if err != nil {
 		return err

@@ -23,7 +23,9 @@ type forker struct {
 	cgroup *os.File
 	old    []*os.File
 	ready  bool
-	closed atomic.Bool
+	// inImage is set for the thread of a step in an image.
+	inImage bool
+	closed  atomic.Bool
 
 	mu      sync.Mutex // held across a fork, so that a child is known before it is reaped
 	waiters map[int]chan unix.WaitStatus
@@ -85,7 +87,7 @@ func (f *forker) confine() error {
 		if b.twoStages() {
 			taskRoot = rootInSite
 		}
-		if err := restrictSockets(taskRoot, b.Runtime != nil || b.Nested); err != nil {
+		if err := restrictSockets(taskRoot, b.Runtime != nil || b.Nested, f.sockets()...); err != nil {
 			return err
 		}
 	}
@@ -102,6 +104,21 @@ func (f *forker) fork(command []string, stdio []int) (pid int, ended chan unix.W
 
 // forkWith is fork with another environment. With terminal, stdio[0] becomes the controlling terminal.
 func (f *forker) forkWith(command, env []string, stdio []int, terminal bool) (int, chan unix.WaitStatus, error) {
+	attr := f.attributes(env, stdio, terminal)
+	program, err := find(command[0], f.brief.Env)
+	if err != nil {
+		return 0, nil, err
+	}
+	return f.track(func() (pid int, err error) {
+		err = f.onThread(func() (err error) {
+			pid, err = f.forkHere(program, command, attr)
+			return err
+		})
+		return pid, err
+	})
+}
+
+func (f *forker) attributes(env []string, stdio []int, terminal bool) *syscall.ProcAttr {
 	b := f.brief
 	attr := &syscall.ProcAttr{Env: env}
 	attr.Sys = &syscall.SysProcAttr{Setsid: true, Setctty: terminal, Pdeathsig: syscall.SIGKILL}
@@ -119,17 +136,7 @@ func (f *forker) forkWith(command, env []string, stdio []int, terminal bool) (in
 	if b.CgroupView != nil { // its root is the cgroups that the child begins in
 		attr.Sys.Cloneflags = unix.CLONE_NEWCGROUP
 	}
-	program, err := find(command[0], b.Env)
-	if err != nil {
-		return 0, nil, err
-	}
-	return f.track(func() (pid int, err error) {
-		err = f.onThread(func() (err error) {
-			pid, err = f.forkHere(program, command, attr)
-			return err
-		})
-		return pid, err
-	})
+	return attr
 }
 
 // track calls fork, and has reap send the child's status on ended.

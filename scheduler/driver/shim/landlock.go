@@ -6,6 +6,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/scheduler/driver/imagestep"
 )
 
 // The versions of Landlock (landlock(7)) that can keep a task from Unix sockets that it has not made itself.
@@ -26,7 +28,7 @@ func LandlockABI() int {
 // restrictSockets keeps what this thread starts from the host's Unix sockets, as far as the kernel can. taskRoot is the
 // task's root as this thread sees it. Nothing can mount under a rule about files, so there is none for a task that
 // mounts: one with nested containers, or an image, which shows none of the host's files anyway.
-func restrictSockets(taskRoot string, mounts bool) error {
+func restrictSockets(taskRoot string, mounts bool, sockets ...string) error {
 	abi := LandlockABI()
 	if abi < AbstractSocketsABI {
 		return nil
@@ -37,7 +39,9 @@ func restrictSockets(taskRoot string, mounts bool) error {
 		// With any rule about files, moving one to another directory is refused unless it is allowed.
 		attr.Handled_access_fs = unix.LANDLOCK_ACCESS_FS_RESOLVE_UNIX | unix.LANDLOCK_ACCESS_FS_REFER
 		allowed[taskRoot] = unix.LANDLOCK_ACCESS_FS_REFER
-		allowed[filepath.Join(taskRoot, filepath.Dir(SyslogPath))] = unix.LANDLOCK_ACCESS_FS_RESOLVE_UNIX
+		for _, path := range sockets {
+			allowed[filepath.Join(taskRoot, path)] = unix.LANDLOCK_ACCESS_FS_RESOLVE_UNIX
+		}
 	}
 	ruleset, _, errno := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET,
 		uintptr(unsafe.Pointer(&attr)), unsafe.Sizeof(attr), 0)
@@ -54,6 +58,18 @@ func restrictSockets(taskRoot string, mounts bool) error {
 		return fmt.Errorf("landlock: %v", errno)
 	}
 	return nil
+}
+
+// sockets lists the shim's sockets that the forker's children may reach, or their directories. A step in an image gets
+// no directory, since it could have one of the host mounted below that.
+func (f *forker) sockets() []string {
+	switch {
+	case f.inImage:
+		return []string{SyslogPath}
+	case f.brief.hasImageSteps():
+		return []string{filepath.Dir(SyslogPath), imagestep.Socket}
+	}
+	return []string{filepath.Dir(SyslogPath)}
 }
 
 func allowBeneath(ruleset uintptr, dir string, access uint64) error {

@@ -120,6 +120,7 @@ type Order struct {
 	Tied       *bool         `json:",omitempty"` // whether it must die with this connection
 	Exec       []string      `json:",omitempty"` // with three descriptors; answered by an Exit
 	Session    *Session      `json:",omitempty"` // only if News.Sessions
+	Image      bool          `json:",omitempty"` // after News.ImagesWanted; the connection then speaks imagestep
 	Next       *Next         `json:",omitempty"` // after News.Vacant, with a descriptor of the task's directory
 
 	fds  []int
@@ -138,6 +139,8 @@ type News struct {
 	Vacant  bool  `json:",omitempty"` // with Exit: the shim waits for Order.Next
 
 	Sessions bool `json:",omitempty"` // the shim knows Order.Session
+
+	ImagesWanted int `json:",omitempty"` // so many steps wait for a connection with Order.Image
 }
 
 // An Exit tells how a task ended.

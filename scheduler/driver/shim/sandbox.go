@@ -75,6 +75,7 @@ func (s *shim) isolate() error {
 	if s.Slurm.Dcctl != "" {
 		b.do("make", SlurmPath, func() error { return s.linkSlurm(root + SlurmPath) })
 	}
+	b.imageSteps(s)
 	for inside, from := range programs {
 		b.do("provide", inside, func() error { return provideProgram(from, inside) })
 	}

@@ -52,6 +52,8 @@ type shim struct {
 	spared   sync.Map      // the ids of the sessions that get no stop signal
 	hangUp   chan struct{} // closed when the first process has ended within the grace period
 
+	steps imageSteps
+
 	disks      map[string]*Conn // the links to their mounters, by target
 	diskFailed chan struct{}
 
@@ -308,7 +310,7 @@ func (s *shim) tell(n News) bool {
 	if n.Started, n.PID = s.running.Load(), int(s.hostPID.Load()); n.Exit != nil {
 		s.running.Store(false)
 	}
-	n.Sessions = true
+	n.Sessions, n.ImagesWanted = true, int(s.steps.waiting.Load())
 	c := s.daemon.Load()
 	return c != nil && (n.Started || n.Exit != nil) && c.Send(n) == nil
 }
@@ -352,6 +354,9 @@ func (s *shim) hear(c *Conn, number int) {
 			return
 		case o.Session != nil:
 			s.session(c, o.Session, fds)
+			return
+		case o.Image:
+			s.offerDaemon(c)
 			return
 		case first:
 			s.daemons <- c

@@ -16,6 +16,7 @@ func (s *shim) stop(cause Cause, reason string) {
 	case s.pid == 0:
 		s.kill(cause, reason)
 	case s.grace == nil:
+		s.steps.stopping.Store(true)
 		targets, stop := s.stopTargets(), cmp.Or(unix.Signal(s.StopSignal), unix.SIGTERM)
 		// A stopped process handles the signal only when it continues. It must continue before its parent ends, or the
 		// kernel sends SIGHUP to its orphaned process group.
