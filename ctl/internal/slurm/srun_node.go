@@ -145,6 +145,7 @@ func (n *nodeStep) enterDir() ([]string, error) {
 var nodeVariables = []string{
 	"DC_JOB", "DC_TASK", "DC_INDEX", "DC_COUNT", "DC_NODE", "DC_ADDRESS", "DC_ATTEMPT", "DC_FENCE", "DC_FENCE_LOCK",
 	"DC_ROOT", "DC_MOUNT", "TRACEPARENT", "CUDA_VISIBLE_DEVICES", "SLURMD_NODENAME",
+	"ROCR_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL", "SLURM_JOB_GPUS", jobspec.GPUsVariable,
 	jobspec.TaskDirVariable, jobspec.ShapeVariable,
 }
 
@@ -163,7 +164,7 @@ func (n *nodeStep) prepare(l rankLaunch, env []string) (_ *rank, err error) {
 		r.cmd.Err = nil
 	}
 	limitRank(r.cmd, n.Limits)
-	r.cmd.Env = slices.Concat(env, l.Env)
+	r.cmd.Env = slices.Concat(env, l.Env, n.gpuEnvironment(l))
 	r.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: unix.SIGKILL}
 	r.theirs, r.input = make([]*os.File, 3), make(chan *inputChunk, inputWindow)
 	if l.Files[0] == "" {
