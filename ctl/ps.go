@@ -139,6 +139,7 @@ func isThisProcess(p proc.Process) bool {
 type listing struct {
 	processes []proc.Process
 	missing   []string
+	gpus      []heldGPU // only for top
 }
 
 func (l *listing) warn(env *Env) {

@@ -30,7 +30,8 @@ func topCommand() *Command {
 		Noun: "top", Args: "[REGEXP]",
 		Short: "show the busiest nodes, jobs and processes on the full screen",
 		Long: "CPU is the percentage of one core since the previous update. The figures of a node or job are the " +
-			"sums of its processes. If the output is not a terminal, or with --json, the tables are printed once, " +
+			"sums of its processes. While tasks hold GPUs, the column gpus has their numbers, with the job or node. " +
+			"If the output is not a terminal, or with --json, the tables are printed once, " +
 			"after two readings.\n\n" + topKeys +
 			"\nWith plain tools: watch 'sort -k7,7gr /dc/proc/.dc/ps | head -20'",
 		Example: "dcctl top\ndcctl top --job web --sort rss\ndcctl top --once --limit 5",
@@ -66,14 +67,17 @@ type sampler struct {
 	env    *Env
 	filter proc.Filter
 	before map[proc.Ref]cpuTime
+	gpus   gpuReader
 }
 
 type cpuTime struct{ usedMs, ageMs int64 }
 
 func (s *sampler) next(ctx context.Context) (*listing, error) {
+	s.gpus.start(s.env)
 	l, err := readProcesses(ctx, s.env, s.filter)
 	if err == nil {
 		s.setRates(l.processes)
+		l.gpus = s.gpus.of(l)
 	}
 	return l, err
 }
@@ -114,6 +118,7 @@ type overview struct {
 	Jobs      []total        `json:"jobs"`
 	Processes []proc.Process `json:"processes"`
 	Missing   []string       `json:"missing"`
+	GPUs      []heldGPU      `json:"gpus,omitempty"`
 }
 
 func newOverview(l *listing, o *psOptions) overview {
@@ -122,6 +127,7 @@ func newOverview(l *listing, o *psOptions) overview {
 		Jobs:      totals(l.processes, o, func(p *proc.Process) total { return total{Job: p.Job} }),
 		Processes: o.arrange(append([]proc.Process{}, l.processes...)),
 		Missing:   append([]string{}, l.missing...),
+		GPUs:      l.gpus,
 	}
 }
 
@@ -199,7 +205,7 @@ func printTop(ctx context.Context, env *Env, o *topOptions, s *sampler) error {
 		return json.NewEncoder(env.Stdout).Encode(v)
 	}
 	for _, t := range []*table{totalTable("node", v.Nodes), totalTable("job", v.Jobs)} {
-		if err := t.print(env.Stdout, false); err != nil {
+		if err := withGPUs(t, v.GPUs).print(env.Stdout, false); err != nil {
 			return err
 		}
 		fmt.Fprintln(env.Stdout)

@@ -196,15 +196,15 @@ func (t *topScreen) draw() {
 	y, bottom := 2, height-1
 	if t.view == allTables {
 		most := max(1, (bottom-y)/5)
-		y = t.putTable(y, totalTable("node", v.Nodes[:min(len(v.Nodes), most)]), 0) + 1
-		y = t.putTable(y, totalTable("job", v.Jobs[:min(len(v.Jobs), most)]), 0) + 1
+		y = t.putTable(y, withGPUs(totalTable("node", v.Nodes[:min(len(v.Nodes), most)]), v.GPUs), 0) + 1
+		y = t.putTable(y, withGPUs(totalTable("job", v.Jobs[:min(len(v.Jobs), most)]), v.GPUs), 0) + 1
 	}
 	t.pageRows = max(0, bottom-y-1)
 	switch t.view {
 	case nodesOnly:
-		t.putTable(y, totalTable("node", visibleRows(t, v.Nodes)), 0)
+		t.putTable(y, withGPUs(totalTable("node", visibleRows(t, v.Nodes)), v.GPUs), 0)
 	case jobsOnly:
-		t.putTable(y, totalTable("job", visibleRows(t, v.Jobs)), 0)
+		t.putTable(y, withGPUs(totalTable("job", visibleRows(t, v.Jobs)), v.GPUs), 0)
 	default:
 		t.putTable(y, t.fitProcesses(visibleRows(t, v.Processes)), t.firstColumn)
 	}

@@ -27,7 +27,8 @@ func usageCommand() *Command {
 		Long: "Lists the space in files, tables, topics, the scratch space of tasks and local volumes, and the " +
 			"processor time of jobs, with the most space first. Sizes are those of one copy. Files, tables and " +
 			"topics belong to no job. `--by tree` lists each directory at the top of /dc/data, each table and " +
-			"topic, and the tasks and local volumes of each node.\n" +
+			"topic, and the tasks and local volumes of each node. " +
+			"While tasks hold GPUs, the column gpus has their nodes and numbers.\n" +
 			"The time that it takes grows with the number of files. Nodes and groups that do not answer are named " +
 			"on standard error. It is for administrators, on a full member.\n" +
 			"With plain tools, for one directory, table or topic: cat /dc/data/DIR/.dc/stat",

@@ -34,6 +34,8 @@ type usageRow struct {
 	Scratch int64   `json:"scratch_bytes"`
 	Volumes int64   `json:"volumes_bytes"`
 	CPUMs   int64   `json:"cpu_ms"`
+
+	GPUs map[string][]uint64 `json:"gpus,omitempty"` // the numbers of those that it holds now, by node
 }
 
 func (s *usageSums) add(reply *dcpb.UsageReply) {
@@ -56,6 +58,11 @@ func (s *usageSums) add(reply *dcpb.UsageReply) {
 			r.Volumes += e.Amount
 		case dcpb.UsageEntry_CPU:
 			r.CPUMs += e.Amount
+		case dcpb.UsageEntry_GPU:
+			if r.GPUs == nil {
+				r.GPUs = map[string][]uint64{}
+			}
+			r.GPUs[e.Node] = append(r.GPUs[e.Node], e.Id)
 		}
 		r.Total = r.Files + r.Tables + r.Topics + r.Scratch + r.Volumes
 	}
@@ -112,6 +119,9 @@ func (s *usageSums) print(env *Env) error {
 		}{rows, s.missing})
 	}
 	t := &table{columns: usageColumns[s.by]}
+	if slices.ContainsFunc(rows, func(r *usageRow) bool { return r.GPUs != nil }) {
+		t.columns = slices.Concat(t.columns, []string{"gpus"})
+	}
 	for _, r := range rows {
 		t.rows = append(t.rows, r.cells(t.columns))
 	}
@@ -125,6 +135,13 @@ func (r *usageRow) cells(columns []string) (cells []string) {
 		"tables": size(r.Tables), "topics": size(r.Topics), "scratch": size(r.Scratch), "volumes": size(r.Volumes),
 		"cpu": (time.Duration(r.CPUMs) * time.Millisecond).Round(100 * time.Millisecond).String(),
 	}
+	var places []gpuPlace
+	for node, numbers := range r.GPUs {
+		for _, number := range numbers {
+			places = append(places, gpuPlace{node, number})
+		}
+	}
+	all["gpus"] = gpusText(places)
 	for _, column := range columns {
 		cells = append(cells, cmp.Or(proc.Escape(all[column]), "-"))
 	}

@@ -153,6 +153,7 @@ var controlFiles = []controlFile{
 	{"jobs/plan", everybody, everybody, "#!/bin/sh"},
 	{"jobs/rejected", everybody, nobody, ""},
 	{"jobs/.dc/ctl", everybody, rootOnly, "quota 54321"},
+	{"jobs/.dc/gpus", everybody, nobody, ""},
 	{"jobs/.dc/images", everybody, nobody, ""},
 	{"jobs/.dc/images.ctl", everybody, everybody, "# nothing"},
 	{"jobs/.dc/nodes", everybody, nobody, ""},

@@ -79,10 +79,16 @@ func (r *report) send(done int64, reply *dcpb.UsageReply) {
 // readOwners reads at once, since without a quorum each part waits for its timeout.
 func (r *report) readOwners(ctx context.Context) {
 	var all sync.WaitGroup
-	all.Go(func() { r.miss("the owners of jobs", r.readJobs(ctx, r.Jobs)) })
+	var jobsErr error
+	all.Go(func() {
+		jobsErr = r.readJobs(ctx, r.Jobs)
+		r.miss("the owners of jobs", jobsErr)
+	})
 	all.Go(func() { r.miss("the owners of local volumes", r.readVolumes(ctx, r.Jobs)) })
 	var err error
 	r.users, err = r.UserNames(ctx)
 	r.miss("the names of users", err)
-	all.Wait()
+	if all.Wait(); jobsErr == nil { // else it would wait for the same leader again
+		r.miss("GPUs", r.countGPUs(ctx))
+	}
 }

@@ -91,6 +91,8 @@ type taskRow struct {
 	Reason    string `json:"reason"`
 	StartedMs int64  `json:"started"`
 	TookMs    int64  `json:"took"` // so far, if it runs
+
+	GPUs []uint32 `json:"gpus,omitempty"`
 }
 
 type jobDetail struct {
@@ -139,7 +141,7 @@ func (p *page) job(ctx context.Context, q url.Values) (jobDetail, error) {
 	for _, t := range tasks {
 		row := taskRow{
 			Index: t.Index, State: work.Word(t.State), Node: nodes[t.Node], Attempt: t.Attempt, Reason: t.Reason,
-			StartedMs: t.StartedMs,
+			StartedMs: t.StartedMs, GPUs: t.Gpus,
 		}
 		if t.EndedMs != 0 && t.Exit >= 0 {
 			row.Exit = &t.Exit

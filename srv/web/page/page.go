@@ -83,6 +83,7 @@ func Data(sources Sources) http.Handler {
 	mux.Handle("GET /ui/health", serveJSON(p.overview))
 	mux.Handle("GET /ui/nodes", serveJSON(p.nodes))
 	mux.Handle("GET /ui/node", serveJSON(p.node))
+	mux.Handle("GET /ui/gpus", serveJSON(p.gpus))
 	mux.Handle("GET /ui/jobs", serveJSON(p.jobs))
 	mux.Handle("GET /ui/job", serveJSON(p.job))
 	mux.Handle("GET /ui/processes", serveJSON(p.processes))

@@ -68,6 +68,7 @@ export function jobView(params) {
       ['Task', t => String(t.index), 'number'],
       ['State', t => badge(t.state)],
       ['Node', t => nodeLink(t.node)],
+      ...tasks.some(t => t.gpus) ? [['GPUs', t => t.gpus?.join(', ')]] : [],
       ['Attempt', t => t.attempt > 0 && String(t.attempt), 'number'],
       ['Started', t => time(t.started)],
       ['Ran for', t => t.took > 0 && duration(t.took), 'number'],

@@ -1,8 +1,10 @@
 // The list of nodes, and one node.
 
 import { quote } from './api.js';
-import { badge, el, empty, facts, filters, heading, link, meter, nodeLink, notice, pager, table } from './dom.js';
-import { bytes, count, plural } from './format.js';
+import {
+  badge, el, empty, facts, filters, heading, jobLink, link, meter, nodeLink, notice, pager, table,
+} from './dom.js';
+import { bytes, count, plural, time } from './format.js';
 import { panel } from './panel.js';
 import { nodePlots, plotGrid } from './plots.js';
 import { processPanel } from './processes.js';
@@ -42,6 +44,19 @@ export function nodesView(params) {
   ];
 }
 
+function gpus({ total, held }) {
+  return total > 0 && el('section.card', [
+    facts([['GPUs', `${count(held.length)} of ${count(total)} held`]]),
+    held.length > 0 && table('GPUs', [
+      ['GPU', g => String(g.number), 'number'],
+      ['Job', g => jobLink(g.job), 'label'],
+      ['Task', g => String(g.task), 'number'],
+      ['Owner', g => g.ownerName],
+      ['Since', g => time(g.since)],
+    ], held),
+  ]);
+}
+
 export function nodeView({ name = '' }) {
   const render = ({ quorum, nodes: [n] }) => [
     quorumNotice({ quorum }),
@@ -62,6 +77,7 @@ export function nodeView({ name = '' }) {
       link('Log', 'log', { node: name }), link('Plots', 'plots', { node: name }),
       link('Traces', 'slow', { node: name })),
     panel({ source: 'node', params: { name }, render }),
+    panel({ source: 'gpus', params: { name }, render: gpus, bare: true }),
     plotGrid(nodePlots(`{node=${quote(name)}}`, '15m').slice(0, 2)),
     processPanel({ node: name }, { title: 'Processes', rows: 20 }),
   ];
