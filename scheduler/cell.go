@@ -105,6 +105,7 @@ type Version struct {
 	static   []uint32
 	err      error // this program cannot read it
 
+	namedGPUs []string
 	untrusted bool // it reads a snapshot that only workers may mount
 }
 
@@ -322,6 +323,7 @@ func newVersion(j *Job, record *work.Version) *Version {
 		s = &jobspec.Spec{}
 	}
 	v := &Version{Spec: s, Job: j, Record: record, requires: s.Requires(), static: s.StaticPorts(), err: err}
+	v.namedGPUs = s.NamedGPUs()
 	sandbox := jobspec.Constraint{Label: jobspec.SandboxLabel, Op: "==", Value: "true"}
 	if record.Delegation.GetContained() && !slices.Contains(v.requires, sandbox) {
 		v.requires = append(v.requires, sandbox)

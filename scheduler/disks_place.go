@@ -177,7 +177,7 @@ func (r *round) diskObstacle(a *ask, task Allocation) string {
 	case !a.eligible.has(n.at):
 		why = "which does not meet the job's constraints"
 	case !r.admits(a, n.at):
-		why = "where its port is in use, or another task of this job runs (distinct)"
+		why = "where its port or GPU is in use, or another task of this job runs (distinct)"
 	case !r.fits(a, n.at):
 		why = "which has too little free capacity"
 	case a.Together:

@@ -140,7 +140,7 @@ func (r *round) obstacle(a *ask, task uint32, pins []*work.LocalVolume) string {
 	case !a.eligible.has(n.at):
 		return "which does not meet the job's constraints" + orRemove
 	case !r.admits(a, n.at):
-		return "where its port is in use, or another task of this job runs (distinct)"
+		return "where its port or GPU is in use, or another task of this job runs (distinct)"
 	case !r.fits(a, n.at):
 		return "which has too little free capacity"
 	}

@@ -281,7 +281,8 @@ func (c *Cell) fits(a *ask, at int) bool {
 
 // admits is fits but for amounts.
 func (c *Cell) admits(a *ask, at int) bool {
-	return (!a.Distinct || a.own[at] == 0) && (len(a.static) == 0 || c.nodes[at].portTaken(a.Version) == 0)
+	return (!a.Distinct || a.own[at] == 0) && (len(a.static) == 0 || c.nodes[at].portTaken(a.Version) == 0) &&
+		(len(a.namedGPUs) == 0 || !c.nodes[at].gpuTaken(a.Version))
 }
 
 // portTaken gives a port of v that is in use; 0 if none is.

@@ -117,6 +117,10 @@ func (r *round) lack(a *ask) string {
 			say(before-left.count(), "that do not run with `dcd run --nested-containers`")
 			continue
 		}
+		if name, ok := strings.CutPrefix(x.Label, jobspec.DeviceLabel("")); ok && x.Value == "" {
+			say(before-left.count(), "without the device %s", name)
+			continue
+		}
 		say(before-left.count(), "without %s", x)
 	}
 	if before := left.count(); a.untrusted {
@@ -129,6 +133,7 @@ func (r *round) lack(a *ask) string {
 	}
 	c := r.census(a, left)
 	say(c.served, "with a task of this job")
+	say(c.gpu, "with %s in use", strings.Join(a.namedGPUs, " or "))
 	say(c.port, "with a port of %v in use", a.static)
 	say(c.crowded, "that offer no capacity, or are at their limit of SSH sessions")
 	for res := range work.Resources {
@@ -155,6 +160,7 @@ func (r *round) lack(a *ask) string {
 
 type census struct {
 	served, port, crowded, fit, ending int
+	gpu                                int
 	short                              [work.Resources]int
 	reserved                           [dc.MaxJobReservations]int // by the oldest reservation that is in the way
 	most                               work.Amount
@@ -170,6 +176,8 @@ func (r *round) census(a *ask, nodes bitmap) (c census) {
 		switch need := a.needOn(n); {
 		case a.Distinct && a.own[at] > 0, a.Job.Kind.PerNode() && !a.has(uint32(n.Id)):
 			c.served++
+		case n.gpuTaken(a.Version):
+			c.gpu++
 		case !r.admits(a, at):
 			c.port++
 		case a.unreserved() && n.takesUnreserved(a.Version):

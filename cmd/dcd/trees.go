@@ -14,6 +14,7 @@ func treeFlags(f *flags) *builtin.Settings {
 	metricsFlags(f, &s.Metrics)
 	traceFlags(f, &s.Trace)
 	webFlags(f, &s.Web)
+	deviceFlags(f, s)
 	f.StringVar(&s.Syslog, "syslog", "", "host:port at which to receive syslog messages, over UDP and TCP")
 	f.StringVar(&s.DNS, "dns", "", "host:port at which to answer DNS for NAME.svc.dc and NODE.node.dc")
 	f.BoolVar(&s.NestedContainers, "nested-containers", false,

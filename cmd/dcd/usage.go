@@ -38,6 +38,9 @@ flags of join:
 flags of run:
   --peer HOST:PORT       another node's address, for when addresses have changed; may be repeated
   --no-mount             do not mount the tree
+  --cdi-dir DIR          where the CDI specs of GPUs and other devices are; may be repeated
+                         (default /etc/cdi and /var/run/cdi)
+  --default-device NAME  a device, such as an RDMA adapter, for all tasks with GPUs and all jobs of sbatch
   --nested-containers    let tasks make user namespaces, as Apptainer does; it exposes more of the kernel
   --poll=false           report every file as ready to poll(2), which makes Go programs open files faster
   --metrics HOST:PORT    serve Prometheus metrics at this address

@@ -77,6 +77,8 @@ type Agent struct {
 	leaving  atomic.Bool             // see Leave
 	renewal  atomic.Pointer[renewal] // the last that the leader began
 
+	gpus gpuHolders
+
 	// Of the goroutine that follows the orders.
 	epoch, seen uint64
 	adopted     []Process // that may have the long lease of a restart
@@ -102,6 +104,7 @@ func Start(cfg Config) *Agent {
 	ctx, stop := context.WithCancel(dc.WithPrincipal(context.Background(), dc.System(0))) // the client adds the node
 	a := &Agent{cfg: cfg, starting: make(chan struct{}, maxStarting), news: make(chan struct{}, 1), stop: stop, tasks: map[string]*task{}, held: map[numbered]bool{}}
 	a.removals = make(chan struct{}, 1)
+	a.gpus.holders, a.gpus.freed = map[string]*driver.Task{}, make(chan struct{})
 	for _, p := range cfg.Runner.Recover() {
 		t := a.add(p.Task().Attempt, p.Task().Fence)
 		t.process = p

@@ -18,6 +18,8 @@ import (
 type Machine struct {
 	// Limits returns the limits of the tasks' cgroup, which an operator may change at any time. Optional.
 	Limits func() driver.Limits
+	// GPUs is [driver.Driver.GPUs]. A label can lower that number, but not raise it. Optional.
+	GPUs func() (count int, ok bool)
 
 	limits     driver.Limits
 	limitsRead time.Time
@@ -54,10 +56,18 @@ func (m *Machine) Offer(recorded map[string]string, draining bool) *work.Node {
 	maps.DeleteFunc(labels, func(_, v string) bool { return v == "" })
 	maps.Copy(labels, map[string]string{"node": m.name, "arch": runtime.GOARCH, "os": runtime.GOOS})
 	capacity := m.limitedCapacity()
+	found, hasSpec := 0, false
+	if m.GPUs != nil {
+		found, hasSpec = m.GPUs()
+	}
+	capacity[work.GPU] = int64(found)
 	for r := range work.Resources {
 		if said, err := jobspec.ParseAmount(r, labels[r.String()]); err == nil {
 			capacity[r] = said
 		}
+	}
+	if hasSpec {
+		capacity[work.GPU] = min(capacity[work.GPU], int64(found))
 	}
 	capacity[work.Slots] = min(capacity[work.Slots], dc.MaxNodeTasks)
 	return &work.Node{Name: m.name, Host: m.host, Capacity: capacity.Slice(), Labels: labels, Draining: draining}

@@ -18,13 +18,12 @@ import (
 // privateAddress is where a task with a private network listens.
 const privateAddress = "127.0.0.1"
 
-// A numbered is a port or a GPU.
+// A numbered is a port.
 type numbered struct {
-	gpu    bool
 	number uint32
 }
 
-// surround gives a task its variables, and ports and GPUs, which it holds from then on.
+// surround gives a task its variables, and ports, which it holds from then on.
 func (t *task) surround(as *work.Assignment) (*driver.Task, error) {
 	spec, err := t.agent.parse(as.Spec, as.Sbatch)
 	if err != nil {
@@ -62,13 +61,6 @@ func (t *task) surround(as *work.Assignment) (*driver.Task, error) {
 		}
 		if job.Ports = append(job.Ports, port); at < len(spec.Ports) {
 			job.Env["PORT_"+strings.ToUpper(p.Name)] = fmt.Sprint(job.ListenPort(at))
-		}
-	}
-	var gpus []string
-	for n := uint32(0); int64(len(gpus)) < spec.Need[work.GPU]; n++ {
-		if a.claim(numbered{true, n}) {
-			job.GPUs, gpus = append(job.GPUs, n), append(gpus, fmt.Sprint(n))
-			job.Env["CUDA_VISIBLE_DEVICES"] = strings.Join(gpus, ",")
 		}
 	}
 	return job, nil
@@ -114,12 +106,12 @@ func (a *Agent) claim(n numbered) bool {
 }
 
 func (a *Agent) hold(t *driver.Task, held bool) {
+	a.gpus.mu.Lock()
+	a.gpus.holdLocked(t, held)
+	a.gpus.mu.Unlock()
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, n := range t.Ports {
-		a.held[numbered{false, n}] = held
-	}
-	for _, n := range t.GPUs {
-		a.held[numbered{true, n}] = held
+		a.held[numbered{n}] = held
 	}
 }

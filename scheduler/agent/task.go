@@ -157,7 +157,10 @@ func (t *task) start(ctx context.Context, s *steering) *work.Outcome {
 	job, err := t.surround(o.as)
 	if err == nil {
 		a.awaitRetired(ctx, job)
-		if t.process, err = a.launch(ctx, o.as, job); err != nil {
+		if err = a.claimDevices(ctx, job); err == nil {
+			t.process, err = a.launch(ctx, o.as, job)
+		}
+		if err != nil {
 			a.hold(job, false)
 		}
 	}

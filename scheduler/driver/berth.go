@@ -227,6 +227,7 @@ func (p *Process) succeed(t *Task) bool {
 		last := v.last.Task()
 		return last.Attempt.Job == t.Attempt.Job && bytes.Equal(last.Text, t.Text) && last.Sbatch == t.Sbatch &&
 			proto.Equal(last.Owner, t.Owner) && last.Contained == t.Contained && last.Home == t.Home &&
+			sameDevices(last, t) &&
 			reflect.DeepEqual(last.Via, t.Via) // the tree keeps the first Via
 	})
 	if v == nil {

@@ -58,6 +58,7 @@ func (p *Process) bundle(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("image %s: %w", t.Spec.Image, err)
 	}
+	p.addDeviceGroups()
 	p.addNote(img.Note)
 	if number, ok := jobspec.ParseSignal(img.Config.StopSignal); ok {
 		p.StopSignal = cmp.Or(p.StopSignal, number)
@@ -86,7 +87,7 @@ func (p *Process) bundle(ctx context.Context) error {
 		p.Task().ImageHealth, p.Task().ImagePorts = img.Health, exposedPorts(t.Spec, img)
 		p.noteImageVolumes(img, config.Mounts)
 	}
-	return writeJSON(p.path(shim.BundleDir+"/config.json"), config)
+	return p.writeBundle(config)
 }
 
 // runtimeConfig describes the container with all its mounts.
@@ -192,7 +193,7 @@ func (p *Process) mounts() []specs.Mount {
 	for _, path := range shared {
 		mounts = append(mounts, p.bind("bind", path))
 	}
-	return mounts
+	return append(mounts, p.Devices.ContainerMounts()...)
 }
 
 // bind gives the container a path as the sandbox has it. crun clears the flags of a mount that the options do not

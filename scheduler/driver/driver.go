@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/scheduler/driver/image"
+	"missingos/scheduler/driver/internal/devices"
 	"missingos/scheduler/driver/shim"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
@@ -60,6 +61,10 @@ type Config struct {
 	Disks DiskConfig
 	// Cgroup is what Delegate returned: the v2 cgroup below which tasks run. By default they run below the root.
 	Cgroup string
+	// CDIDirs have the specs of devices. A later directory overrides an earlier one.
+	CDIDirs []string
+	// DefaultDevices are given to each task that has a GPU or is of sbatch, unless it has a private network.
+	DefaultDevices []string
 	// NestedContainers lets tasks without an image make user namespaces.
 	NestedContainers bool
 	// NoSandbox runs tasks as an ordinary user's daemon does.
@@ -83,6 +88,7 @@ type Driver struct {
 	sandbox bool
 	runtime []string // nil: no images
 	images  *image.Store
+	devices *devices.Inventory
 	closing chan struct{}
 	follows sync.WaitGroup
 
@@ -97,6 +103,7 @@ type Driver struct {
 	lastDisk    diskCache
 
 	shimMountsVolumes atomic.Bool
+	shimGivesDevices  atomic.Bool
 	mapsRanges        atomic.Bool // the kernel and the shim can
 	ranges            idRanges
 	disks             volumeDisks
@@ -140,6 +147,7 @@ func New(cfg Config) (_ *Driver, err error) {
 		images: image.NewStore(filepath.Join(cfg.Dir, imagesDir)), closing: make(chan struct{}), live: map[string]*Process{},
 	}
 	d.accounts.renewed, d.accounts.written = make(chan struct{}, 1), map[string]writtenAccounts{}
+	d.devices = devices.NewInventory(cfg.CDIDirs, cfg.Log)
 	d.accounts.asked = map[uint32]uint64{}
 	d.ownV1, d.ranges = detect().v1, idRanges{dir: cfg.Dir, etc: "/etc"}
 	if cfg.Cgroup != "" {
@@ -198,6 +206,7 @@ func (d *Driver) Labels() map[string]string {
 		jobspec.SandboxLabel: strconv.FormatBool(d.sandbox), jobspec.ImagesLabel: strconv.FormatBool(images),
 		jobspec.DisksLabel: strconv.FormatBool(d.WhyNoDisks() == ""),
 	}
+	maps.Copy(labels, d.devices.Catalog().Labels())
 	if d.nests() {
 		labels[jobspec.NestedLabel] = "true"
 	}

@@ -33,7 +33,7 @@ func (p *Process) redirect(root string, kept ...string) {
 	s := p.record.Task.Spec
 	onHost := s.FromSbatch() && s.ImageWorkdir() != ""    // and so perhaps not on this one
 	changesDir := onHost || s.Workdir != s.ImageWorkdir() // the runtime enters a directory of the image
-	steps := inheritedSettings(s)
+	steps := inheritedSettings(s, p.locksMemory())
 	if len(steps) == 0 && !changesDir && s.Stdin == "" && s.Stdout == "" && s.Stderr == "" || len(p.Command) == 0 {
 		return
 	}

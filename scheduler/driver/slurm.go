@@ -132,7 +132,8 @@ func (p *Process) describeSlurm(root string) {
 }
 
 // inheritedSettings returns the shell commands that give a job of sbatch its submitter's umask and soft limits.
-func inheritedSettings(s *jobspec.Spec) (steps []string) {
+// With locksMemory it keeps its own limit of that, since the submitter's is far too low for RDMA.
+func inheritedSettings(s *jobspec.Spec, locksMemory bool) (steps []string) {
 	if !s.FromSbatch() {
 		return nil
 	}
@@ -141,7 +142,7 @@ func inheritedSettings(s *jobspec.Spec) (steps []string) {
 	}
 	for _, l := range jobspec.Rlimits() {
 		limit, ok := l.Within(s.Env[l.Variable()]) // tasks have the daemon's hard limits
-		if !ok {
+		if !ok || locksMemory && l.Resource == unix.RLIMIT_MEMLOCK {
 			continue
 		}
 		value := "unlimited"

@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/scheduler/driver/image"
+	"missingos/scheduler/driver/internal/devices"
 	"missingos/scheduler/driver/shim"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
@@ -40,6 +41,11 @@ type Task struct {
 	Sbatch  bool // see work.Version
 	ByRoot  bool
 	Via     *dc.Delegation // of the task's requests to /dc
+	// Devices are the names of its devices in CDI specs, with those of its GPUs. See [Driver.ChooseDevices].
+	Devices []string `json:",omitempty"`
+	// GPUParts tell which GPUs it holds, also after their spec has changed. They are empty on a node without one.
+	GPUParts []string `json:",omitempty"`
+	catalog  *devices.Catalog
 	// IDs is that of work.Job.
 	IDs uint32 `json:",omitempty"`
 	// LowPorts lets the task publish privileged ports.
@@ -135,7 +141,7 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 	p.record = record{Task: t, Group: d.group.child(p.name), Brief: shim.Brief{
 		UID: t.Owner.Uid, GID: t.Owner.Gid, Groups: t.Owner.Groups, Time: s.Time, Grace: s.Grace, SegmentBytes: dc.MaxTaskOutput / shim.KeptSegments,
 		Expendable: s.Preemptible || s.ExceedsMemory(), Sandbox: d.sandbox && !s.Host,
-		GPUs: len(t.GPUs) > 0, Hide: d.cfg.Dir,
+		Hide:           d.cfg.Dir,
 		Reusable:       several && !s.Kind.Endless() && s.Image == "" && !s.Private && len(s.Secrets)+len(s.Volumes) == 0,
 		PrivateNetwork: s.Private, HasSecrets: len(s.Secrets) > 0, StopSignal: s.StopSignal,
 		ShmBytes: s.ShmMiB * dc.MiB,
@@ -143,7 +149,7 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 	if s.KeepDisconnected {
 		p.KeepFor = dc.JobKeepAlone
 	}
-	if err := cmp.Or(p.providePuller(), p.provideSlurm(), p.provideLogin(), p.contain(ctx)); err != nil {
+	if err := cmp.Or(p.providePuller(), p.provideSlurm(), p.provideLogin(), p.provideDevices(), p.contain(ctx)); err != nil {
 		return err
 	}
 	p.allowNesting()
@@ -163,6 +169,7 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 	if s.Image != "" {
 		err = p.bundle(ctx)
 	} else {
+		p.addDeviceGroups()
 		p.describe(nil)
 		err = p.openVolumes(ctx)
 	}
@@ -224,6 +231,7 @@ func (p *Process) describe(img *image.Image) {
 	env[traceVariable] = newTraceparent(t.Owner.Uid)
 	maps.Copy(env, t.Spec.Env)
 	maps.Copy(env, t.Env)
+	p.addDeviceEnv(env)
 	if t.Spec.FromSbatch() {
 		p.addSlurmEnv(env, dir, root)
 	}

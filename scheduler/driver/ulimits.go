@@ -19,6 +19,9 @@ const dockerOpenFiles = 1 << 20
 func (p *Process) ulimits() (limits []jobspec.Ulimit) {
 	for _, want := range p.Task().Spec.Ulimits {
 		got := withinOwnLimit(want)
+		if want.Resource == unix.RLIMIT_MEMLOCK && p.locksMemory() && lockableBytes() >= want.Hard {
+			got = want
+		}
 		if got != want {
 			p.addNote(fmt.Sprintf("ulimits: it has %v, because that is the hard limit of its node's daemon", got))
 		}

@@ -60,6 +60,7 @@ func (p *parser) check() error {
 	if _, said := p.seen["type"]; !said && s.Schedule != "" {
 		s.Kind = work.Job_CRON
 	}
+	s.reserveNamedGPUs()
 	if err := p.checkMapReduce(); err != nil {
 		return err
 	}
@@ -100,7 +101,7 @@ func (p *parser) check() error {
 			"own-users makes a task the root of its own sandbox: leave out image and host",
 		},
 		{
-			s.Preemptible && (s.Need[work.GPU] > 0 || len(s.StaticPorts()) > 0), "preemptible",
+			s.Preemptible && (s.Need[work.GPU] > 0 || s.WantsAllGPUs || len(s.StaticPorts()) > 0), "preemptible",
 			"GPUs and static ports cannot be borrowed from other tasks",
 		},
 		{

@@ -54,6 +54,9 @@ type Spec struct {
 
 	OwnUsers bool // a task without an image is root of a user namespace with its owner's range of ids
 
+	Devices      []string // sorted names in CDI specs
+	WantsAllGPUs bool     // only in a spec that is not accepted yet; see [Submission.SetGPUs]
+
 	Docker  Docker
 	Ulimits []Ulimit // sorted by name
 
@@ -201,7 +204,7 @@ func (s *Spec) Requires() []Constraint {
 	if s.HasDisk() || s.HasSnapshot() {
 		all = append(all, Constraint{DisksLabel, "==", "true"})
 	}
-	return all
+	return append(all, s.deviceConstraints()...)
 }
 
 // Shape is what the state machine needs of s.

@@ -100,7 +100,7 @@ func ReadWithTrees(text []byte, format012 dc.Gate, trees []string) (*Submission,
 	if kept.spec.HasDisk() || kept.spec.HasSnapshot() {
 		sub.Key014 = "volumes: disk"
 	}
-	for _, name := range []string{"requeue", "keep-packed"} {
+	for _, name := range []string{"requeue", "keep-packed", "devices"} {
 		if _, said := kept.seen[name]; said {
 			sub.Key015 = name
 		}

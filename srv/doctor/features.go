@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 
 	"golang.org/x/sys/unix"
@@ -121,14 +122,17 @@ func hasPidfs() bool {
 
 // judgeFeatures has findings only for what nodes lack.
 func judgeFeatures(nodes []*doctorpb.Facts) []Finding {
-	var kernels, images merger
+	var kernels, images, devices merger
 	for _, facts := range nodes {
 		for _, gap := range facts.KernelGaps {
 			kernels.add(facts.Node, warningOf("features", gap))
+		}
+		for _, gap := range facts.DeviceGaps {
+			devices.add(facts.Node, warningOf("devices", gap))
 		}
 		if facts.NoImages != "" {
 			images.add(facts.Node, warningOf("images", "images cannot run, because "+facts.NoImages))
 		}
 	}
-	return append(kernels.findings, images.findings...)
+	return slices.Concat(kernels.findings, images.findings, devices.findings)
 }

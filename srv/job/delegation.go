@@ -143,7 +143,7 @@ func (c *Config) checkSpec(ctx context.Context, by submitter, name string, spec 
 	if err := cmp.Or(c.checkPriority(by.Principal, spec), checkMounts(by.Principal, spec)); err != nil {
 		return err
 	}
-	if err := c.checkUser(by.Principal, spec); err != nil {
+	if err := cmp.Or(c.checkUser(by.Principal, spec), c.checkDevices(by.Principal, spec)); err != nil {
 		return err
 	}
 	// A name with a tag is judged by the files that it may stand for.

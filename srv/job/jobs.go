@@ -50,6 +50,9 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 	if err == nil {
 		err = accepted.CheckFormat015(s.cfg.Formats.Gate(dc.Format015))
 	}
+	if err == nil {
+		err = t.countAllGPUs(ctx, accepted)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -59,6 +59,7 @@ func workerRecord(offer *work.Node, m Member) *work.Node {
 	for _, key := range machineLabels {
 		labels[key] = short(offer.Labels[key])
 	}
+	maps.Copy(labels, deviceLabels(offer.Labels))
 	maps.DeleteFunc(labels, func(_, value string) bool { return value == "" })
 	labels["node"], labels[roleLabel] = m.Name, "worker"
 	capacity := work.AmountOf(offer.Capacity)

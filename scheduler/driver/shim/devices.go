@@ -11,7 +11,7 @@ import (
 // each file at its own path, and the source of mount i at DeviceMountPath(i).
 type Devices struct {
 	Files  []DeviceFile  `json:",omitempty"`
-	Mounts []specs.Mount `json:",omitempty"` // bind mounts; their sources are paths of the host
+	Mounts []specs.Mount `json:",omitempty"` // bind mounts of the host; one without a destination is a hook's program
 	Env    []string      `json:",omitempty"` // Brief.Env has them already; they override those of an image
 	Groups []uint32      `json:",omitempty"` // Brief.Groups has them already
 	// Hooks has only the kinds that run in a container's namespaces. They are safe only in a user namespace.
@@ -26,7 +26,21 @@ type DeviceFile struct {
 	Number uint64
 }
 
+// DevicesArgument is ProbeArgument for a shim that knows Brief.Devices.
+const DevicesArgument = "can-give-devices"
+
 const deviceMountsPath = "/run/dc/devices"
+
+// HidesHostPath tells whether a sandbox has a directory of its own in place of the one with that path.
+func HidesHostPath(p string) bool {
+	return slices.ContainsFunc(own, func(name string) bool { return within(p, "/"+name) })
+}
+
+// IsOwnDevicePath tells whether a file or mount of a device would get in the way of the sandbox's own.
+func IsOwnDevicePath(p string) bool {
+	taken := []string{TreePath, "/proc", "/run/dc", SecretsPath, "/dev/pts", "/dev/shm", "/dev/mqueue", SyslogPath}
+	return p == "/" || p == "/tmp" || slices.ContainsFunc(taken, func(dir string) bool { return overlap(p, dir) })
+}
 
 // DeviceMountPath is where a sandbox has the source of a mount of its devices.
 func DeviceMountPath(i int) string { return deviceMountsPath + "/" + strconv.Itoa(i) }
@@ -41,8 +55,9 @@ func (d *Devices) ContainerMounts() (mounts []specs.Mount) {
 		mounts = append(mounts, specs.Mount{Destination: f.Path, Type: "bind", Source: f.Path, Options: []string{"bind"}})
 	}
 	for i, m := range d.Mounts {
-		m.Source, m.Options = DeviceMountPath(i), slices.Clone(m.Options)
-		mounts = append(mounts, m)
+		if m.Source, m.Options = DeviceMountPath(i), slices.Clone(m.Options); m.Destination != "" {
+			mounts = append(mounts, m)
+		}
 	}
 	return mounts
 }

@@ -55,17 +55,21 @@ func (s *shim) isolate() error {
 	defer unix.Umask(0o022)
 	b := &builder{}
 	b.mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")
-	programs := b.openPrograms(s)
+	programs, devices := b.openPrograms(s), b.openDevices(s)
 	b.mount("dc", site, "tmpfs", unix.MS_NOSUID, "mode=755")
 	b.mkdir(0o755, site+"/run", site+"/run/dc", root, site+"/proc")
 	b.bind(root, root)
+	devices.layerHost()
 	b.host(s)
 	b.devices(s.GPUs)
 	if s.Nested {
 		b.fuseDevice()
 	}
-	b.do("bind", SyslogPath, s.listenSyslog)
 	b.mkdir(0o755, root+filepath.Dir(WorkPath), root+WorkPath, root+bundlePath)
+	devices.prepare(s)
+	b.resolver(s)
+	b.hide(s)
+	b.do("bind", SyslogPath, s.listenSyslog)
 	b.link("../..", root+rootInSite) // a debugger has other mounts, so /proc shows it the task's paths with this prefix
 	b.accounts(s)
 	b.tempPoints(s)
@@ -91,6 +95,7 @@ func (s *shim) isolate() error {
 	})
 	b.private(s)
 	b.temps(s, points)
+	devices.finish(s)
 	b.volumes(s, points)
 	if s.Runtime != nil {
 		b.bundle(&s.Brief)
@@ -130,7 +135,7 @@ func (b *builder) pivot(to string) {
 	b.do("leave", "the host's root", func() error { return unix.Unmount(".", unix.MNT_DETACH) })
 }
 
-// host brings in the host's tree, without the node's own directory and without any mount of /dc.
+// host brings in the host's tree.
 func (b *builder) host(s *shim) {
 	var entries []fs.DirEntry
 	b.do("list", "/", func() (err error) { entries, err = os.ReadDir("/"); return err })
@@ -163,7 +168,10 @@ func (b *builder) host(s *shim) {
 		b.mkdir(0o755, root+appArmor)
 	}
 	b.cgroups(s.CgroupView)
-	b.resolver(s)
+}
+
+// hide takes the node's own directory and all mounts of /dc out of the host's tree.
+func (b *builder) hide(s *shim) {
 	b.do("hide", "mounts of /dc", hideTrees)
 	if _, err := os.Lstat(root + s.Hide); s.Hide != "" && err == nil {
 		mode := "mode=0"
@@ -180,7 +188,7 @@ func hideTrees() error {
 		if !strings.Contains(line, " - fuse.dc ") {
 			continue
 		}
-		path := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace(strings.Split(line, " ")[4])
+		path := mountPointOf(line)
 		if !strings.HasPrefix(path, root+"/") {
 			continue
 		}

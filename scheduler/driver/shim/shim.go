@@ -87,7 +87,7 @@ func Main() int {
 		return watchExit()
 	case debugArgument:
 		return enterDebugger()
-	case ProbeArgument, VolumesArgument, RangesArgument, mounter.ProbeArgument:
+	case ProbeArgument, VolumesArgument, RangesArgument, DevicesArgument, mounter.ProbeArgument:
 		return 0
 	case mounter.Argument:
 		return mounter.Main(func(fd int) mounter.Conn { return NewConn(fd) })
@@ -106,6 +106,9 @@ func Main() int {
 	}
 	if calm(); s.Sandbox {
 		deafen()
+	}
+	if s.Devices != nil && s.Devices.LockMemory {
+		allowLocking()
 	}
 	s.linkDisks()
 	go s.accept()

@@ -100,6 +100,7 @@ func (b *set) volumeFiles(env *tree.Env) job.Files {
 func (b *set) newDriver(env *tree.Env) (*driver.Driver, error) {
 	cfg := driver.Config{Dir: env.Dir, Shim: b.core.Shim, Log: env.Log, Spans: env.Spans, Cgroup: b.settings.TaskCgroup}
 	cfg.Users = env.Auth
+	cfg.CDIDirs, cfg.DefaultDevices = b.settings.CDIDirs, b.settings.DefaultDevices
 	cfg.NestedContainers = b.settings.NestedContainers
 	cfg.Data = func(ctx context.Context, _ *work.Owner) fs.FS {
 		reader, _ := dc.PrincipalOf(ctx) // the agent has put the job there
@@ -189,7 +190,7 @@ func (b *set) tasksTree() tree.Tree {
 
 func (b *set) startAgent(env *tree.Env) *agent.Agent {
 	machine := agent.NewMachine(env.Name, env.Address, env.Dir, b.core.Labels)
-	machine.Limits = b.tasks.Limits
+	machine.Limits, machine.GPUs = b.tasks.Limits, b.tasks.GPUs
 	return agent.Start(agent.Config{
 		Flush: b.writeback.Flush, Uncommitted: b.dataFS.Uncommitted, Formats: env.Gates(),
 		Offer: func() *work.Node {
