@@ -150,6 +150,8 @@ func (s *composeStep) submit(ctx context.Context, p *composeProject) (err error)
 		return fmt.Errorf("the job %s was removed meanwhile", s.Job)
 	case s.keepsSpec:
 		s.spec = old.spec
+	case old != nil:
+		s.spec = compose.KeepGPUs(s.spec, old.parsed)
 	}
 	s.job, s.changed = &composeJob{}, time.Now()
 	if old == nil || old.ended() {

@@ -18,7 +18,7 @@ type keySet struct {
 
 const (
 	noPrivileges = "tasks get no privileges on their node; run that program as a job with host: true"
-	noDevices    = "tasks get no devices of their node; run that program as a job with host: true"
+	noDevices    = "tasks get only GPUs, and the devices of a CDI spec by names such as vendor.com/class=name"
 	noLabels     = "nothing reads labels; route HTTP requests with x-dc.ingress"
 	noTerminal   = "a task has no terminal and no input; use `dcctl compose exec`"
 	noSwap       = "a task with a memory limit does not swap"
@@ -52,7 +52,10 @@ var serviceKeys = keySet{
 		deploy.update_config.parallelism deploy.update_config.delay deploy.update_config.monitor
 		deploy.update_config.order deploy.update_config.failure_action
 		deploy.resources.limits.cpus deploy.resources.limits.memory deploy.resources.limits.pids
-		deploy.resources.reservations.cpus deploy.resources.reservations.memory`),
+		deploy.resources.reservations.cpus deploy.resources.reservations.memory
+		devices.source devices.target devices.permissions gpus.capabilities gpus.count gpus.device_ids gpus.driver
+		deploy.resources.reservations.devices.capabilities deploy.resources.reservations.devices.count
+		deploy.resources.reservations.devices.device_ids deploy.resources.reservations.devices.driver`),
 	ignored: map[string]string{
 		"labels": noLabels, "annotations": noLabels, "deploy.labels": noLabels, "volumes.volume.labels": noLabels,
 		"label_file": noLabels, "ports.name": noPortName, "ports.app_protocol": noPortName,
@@ -70,9 +73,7 @@ var serviceKeys = keySet{
 	advice: map[string]string{
 		"privileged": noPrivileges, "userns_mode": noPrivileges,
 		"use_api_socket": noPrivileges, "cgroup": noPrivileges, "cgroup_parent": noPrivileges,
-		"devices": noDevices, "device_cgroup_rules": noDevices, "gpus": noDevices,
-		"deploy.resources.reservations.devices": noDevices,
-		"dns":                                   noResolver, "dns_search": noResolver, "dns_opt": noResolver,
+		"device_cgroup_rules": noDevices, "dns": noResolver, "dns_search": noResolver, "dns_opt": noResolver,
 		"networks.*.ipv4_address": noAddress, "networks.*.ipv6_address": noAddress,
 		"pid": noNamespace, "ipc": noNamespace, "uts": noNamespace,
 		"pre_start": noHook, "post_start": noHook, "pre_stop": noHook,

@@ -39,6 +39,8 @@ type spec struct {
 	CPULimit    float32           `yaml:"cpu-limit,omitempty"`
 	Memory      string            `yaml:"memory"`
 	MemoryLimit string            `yaml:"memory-limit,omitempty"`
+	GPU         string            `yaml:"gpu,omitempty"`
+	Devices     []string          `yaml:"devices,omitempty"`
 	Pids        int64             `yaml:"pids,omitempty"`
 	Grace       string            `yaml:"grace,omitempty"`
 	StopSignal  string            `yaml:"stop-signal,omitempty"`

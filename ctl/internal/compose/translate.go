@@ -244,6 +244,7 @@ func (t *translation) addService(name string) *Service {
 	s.setExtension(r, c.Extensions)
 	s.setProcess(r, t.Name, &c)
 	s.setContainer(r, &c)
+	s.setDevices(r, &c)
 	s.setHealth(r, c.HealthCheck)
 	s.setDeployment(r, &c)
 	t.setNetwork(r, s, &c)

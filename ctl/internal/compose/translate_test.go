@@ -118,7 +118,7 @@ services:
     volumes: ["/var/run/docker.sock:/s", "/:/host", "vol:/v"]
     networks: {default: {ipv4_address: 10.0.0.2}}
     security_opt: ["seccomp:own.json"]
-    deploy: {resources: {reservations: {devices: [{capabilities: [gpu]}]}}}
+    deploy: {resources: {reservations: {devices: [{capabilities: [tpu]}]}}}
   c: {image: c, network_mode: "service:b", sysctls: {vm.swappiness: 1}}
   C: {image: c, x-dc: {prioritty: 1}}
 volumes:
