@@ -103,6 +103,8 @@ func (e *Env) constrain(a *allocation, r *request, nodes []node) error {
 	}
 	if r.gpuType != "" {
 		add(r.gpuType, "==", "true")
+	} else if slices.ContainsFunc(nodes, func(n node) bool { return n.label(r.earlierType) == "true" }) {
+		add(r.earlierType, "==", "true") // 0.14 has ignored it, so a type that no node has is no error
 	}
 	for _, name := range r.nodelist {
 		if !slices.ContainsFunc(nodes, func(n node) bool { return n.name == name }) {

@@ -16,6 +16,7 @@ import (
 // gpuOptions are those of a request's options about GPUs that do not give their number.
 type gpuOptions struct {
 	gpusPerTask, tasksPerGPU, cpusPerGPU int
+	earlierType                          string // of an option whose number another one has replaced
 	binding                              *binding
 	gpuVariables                         map[string]string // that repeat options as they were given
 }

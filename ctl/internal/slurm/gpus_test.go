@@ -173,3 +173,19 @@ func FuzzBinding(f *testing.F) {
 		}
 	})
 }
+
+func TestATypeHoldsBesideAnotherOptionForGPUs(t *testing.T) {
+	for options, want := range map[string]bool{
+		"--gres=gpu:a100:2 --gpus-per-task=1": true,
+		"--gres=gpu:h100:2 --gpus-per-task=1": false,
+		"--gres=gpu:a100:2 --gres=gpu:1":      false,
+	} {
+		s, err := specOf(t, batchEnv("#!/bin/sh\n"), strings.Fields(options)...)
+		if err != nil {
+			t.Fatalf("%s: %v", options, err)
+		}
+		if got := strings.Contains(fmt.Sprint(s.Constraints), "100"); got != want {
+			t.Errorf("%s: got the constraints %v", options, s.Constraints)
+		}
+	}
+}

@@ -214,6 +214,9 @@ func (r *request) setGPUs(per unit) func(string) error {
 		if m == nil || v == "" {
 			return fmt.Errorf("%.60q is not [TYPE:]COUNT", v)
 		}
+		if per != r.gpus.per && r.gpuType != "" {
+			r.earlierType = r.gpuType
+		}
 		r.gpus.per, r.gpuType = per, m[1]
 		r.gpus.amount, err = jobspec.ParseAmount(work.GPU, cmp.Or(m[2], "1"))
 		if per == perTask {
