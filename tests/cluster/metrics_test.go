@@ -169,4 +169,9 @@ func TestMetricsWhileNodesFail(t *testing.T) {
 	m.waitWell()
 	m.waitQuery("until="+before+" count(last_over_time(dc_node_cpus[1h]))", `\A\{\} 3 .*\n<nil>\z`)
 	m.waitQuery(`max_over_time(sum(dc_table_rows{table="users"})[30m:100ms])`, `\A\{\} 1 .*\n<nil>\z`)
+
+	// Each node writes a copy of its history every 2 s. One that stops in the middle of that needs a quorum for it.
+	c.Stop(last)
+	c.Kill(gone)
+	c.Kill(other)
 }
