@@ -154,6 +154,10 @@ func withColleague(t *testing.T, guide string) (page string) {
 
 // followGuide runs the shell blocks of a page, or of one section if page is PATH#HEADING.
 func followGuide(t *testing.T, c *cluster, page string, env ...string) {
+	followGuideWithin(t, sessionTimeout, c, page, env...)
+}
+
+func followGuideWithin(t *testing.T, timeout time.Duration, c *cluster, page string, env ...string) {
 	page, heading, _ := strings.Cut(page, "#")
 	text, err := os.ReadFile(page)
 	if err != nil {
@@ -179,7 +183,7 @@ func followGuide(t *testing.T, c *cluster, page string, env ...string) {
 	for i, step := range steps {
 		fmt.Fprintf(&script, "echo 'block %d' >&2\n{\n%s} > \"$EXAMPLES/%[1]d.out\"\n", i, step[1])
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), sessionTimeout)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "bash", "-eu", "-o", "pipefail", "-c", script.String())
 	cmd.WaitDelay, cmd.SysProcAttr = time.Second, newSession()
