@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -146,6 +147,25 @@ func TestAStepKeepsItsImageAndLeavesNoChanges(t *testing.T) {
 		r.until("the changes are gone", func() bool { return count(changes) == 0 })
 		if prune(); count(images) != 0 {
 			r.Error("the image outlives its task")
+		}
+	})
+}
+
+func TestAStepInAnImageGetsTheDevicesOfItsTask(t *testing.T) {
+	withDcctl(t, 0o755)
+	ways(t, inImage, func(r *rig) {
+		r.withSpec(standIns, standInHook)
+		task := r.sbatch("gpu: 1", upForGood)
+		task.Owner.Uid, task.Owner.Gid, task.Contained = 1234, 1234, true
+		c := r.openStep(r.sbatchUp(r.withDevices(task)), "/dc/data/root")
+		got := c.run(`exec 2>/dev/null; echo /dev/nvidia*; : <>/dev/nvidia0 && echo opened
+			cat /usr/lib/stand-in/libcuda.so.1 `+c.image.LibraryDir+`/libcuda.so.{1,999} /etc/stand-in.json
+			: >>/etc/stand-in.json && echo changed`, nil)
+		if want := "/dev/nvidia0 /dev/nvidiactl\nopened\nlib\nlib\nlib\nlib\n"; got != want {
+			r.Errorf("got %q, want %q", got, want)
+		}
+		if !slices.Contains(c.image.DeviceEnv, "NVIDIA_VISIBLE_DEVICES=void") {
+			r.Errorf("the variables are %q", c.image.DeviceEnv)
 		}
 	})
 }
