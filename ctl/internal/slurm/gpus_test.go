@@ -32,7 +32,12 @@ func TestJobsGetGPUs(t *testing.T) {
 		{"-n4 --ntasks-per-gpu=2", []int64{4}, "", "[4] 4 cores 2 GPUs"},
 		{"-G2 --cpus-per-gpu=3", []int64{4}, "", "[1] 6 cores 2 GPUs"},
 		{"--cpus=3", []int64{4}, "", "[1] 3 cores 0 GPUs"},
-		{"--gpus-per-task=1 --ntasks-per-gpu=2", []int64{4}, "", "--gpus-per-task is mutually exclusive with --ntasks-per-gpu"},
+		{
+			"--gpus-per-task=1 --ntasks-per-gpu=2",
+			[]int64{4},
+			"",
+			"--gpus-per-task is mutually exclusive with --ntasks-per-gpu",
+		},
 	} {
 		e, mount := batchEnv("#!/bin/sh\n"), t.TempDir()
 		e.Mount = func() (string, error) { return mount, nil }
