@@ -133,7 +133,8 @@ func (p *Process) openLayers(img *image.Image) (layers []*os.File, _ error) {
 		}
 		layers = append(layers, os.NewFile(uintptr(fd), dir))
 		// A copy of a shared mount would pass mounts on to the host.
-		if err := unix.MountSetattr(fd, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Propagation: unix.MS_PRIVATE}); err != nil {
+		private := &unix.MountAttr{Propagation: unix.MS_PRIVATE}
+		if err := unix.MountSetattr(fd, "", unix.AT_EMPTY_PATH, private); err != nil {
 			return layers, fmt.Errorf("mount_setattr: %v", err)
 		}
 	}

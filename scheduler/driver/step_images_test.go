@@ -35,7 +35,8 @@ const upForGood = "echo up; exec sleep 1000"
 
 func (r *rig) openStep(p *Process, image string) *stepClient {
 	r.Helper()
-	conn, err := net.DialUnix("unixpacket", nil, &net.UnixAddr{Name: fmt.Sprint("/proc/", p.PID(), "/root", imagestep.Socket)})
+	socket := &net.UnixAddr{Name: fmt.Sprint("/proc/", p.PID(), "/root", imagestep.Socket)}
+	conn, err := net.DialUnix("unixpacket", nil, socket)
 	r.check(err)
 	r.Cleanup(func() { conn.Close() })
 	r.check(conn.SetDeadline(time.Now().Add(patience)))
@@ -112,7 +113,8 @@ func TestTheShimRefusesBadMountsOfAStep(t *testing.T) {
 		r.check(err)
 		defer outside.Close()
 		mounts := []imagestep.Mount{{Target: "/x"}}
-		if got := r.openStep(p, "/dc/data/root").run("echo ran", mounts, outside); !strings.HasPrefix(got, "mount at /x") {
+		got := r.openStep(p, "/dc/data/root").run("echo ran", mounts, outside)
+		if !strings.HasPrefix(got, "mount at /x") {
 			r.Errorf("a source that is not the task's gives %q", got)
 		}
 		if got := r.openStep(p, "/dc/data/root").run("echo ran", mounts); !strings.Contains(got, "malformed") {

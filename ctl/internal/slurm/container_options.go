@@ -87,7 +87,8 @@ func (c *container) setImage(v string) error {
 			registry = "docker.io"
 		}
 		if v = registry + "/" + name; !strings.ContainsAny(registry, ".:") && registry != "localhost" {
-			return fmt.Errorf("the registry %.60q needs a domain or a port", registry) // or it would be Docker Hub's user
+			// It would be taken for a user of Docker Hub.
+			return fmt.Errorf("the registry %.60q needs a domain or a port", registry)
 		}
 	}
 	ref, err := imagestore.Parse(v)
@@ -125,8 +126,7 @@ func (c *container) addMounts(list string) error {
 			path.Clean(m.Source) == m.Target && !m.ReadOnly {
 			continue // the image has it already, if the job does
 		} else if fixed || m.Target == "/" || m.Target == "/run" {
-			return fmt.Errorf("%.80q: /dev, /proc, /sys and /run/dc are the job's, and no mount can be in or above them",
-				entry)
+			return fmt.Errorf("%.80q: no mount can be in or above the job's /dev, /proc, /sys and /run/dc", entry)
 		}
 		if !slices.Contains(c.Mounts, m) {
 			c.Mounts = append(c.Mounts, m)

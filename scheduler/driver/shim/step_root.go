@@ -126,7 +126,8 @@ func cloneMount(m imagestep.Mount, dir int, name string) (fd int, err error) {
 	if m.Tmpfs {
 		fd, err = newTmpfs()
 	} else {
-		fd, err = unix.OpenTree(dir, name, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE|unix.AT_EMPTY_PATH)
+		const flags = unix.OPEN_TREE_CLONE | unix.OPEN_TREE_CLOEXEC | unix.AT_RECURSIVE | unix.AT_EMPTY_PATH
+		fd, err = unix.OpenTree(dir, name, flags)
 	}
 	if err != nil {
 		return 0, err
@@ -260,7 +261,8 @@ func (r *stepRoot) ownPoint(name string) (int, error) {
 	_ = unix.Unlinkat(dir, path.Base(name), 0) // if one of these matters and fails, so does the open
 	_ = unix.Mkdirat(dir, path.Base(name), 0o755)
 	fd, err := unix.Openat2(dir, path.Base(name), &unix.OpenHow{
-		Flags: unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS | unix.RESOLVE_NO_XDEV,
+		Flags:   unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC,
+		Resolve: unix.RESOLVE_NO_SYMLINKS | unix.RESOLVE_NO_XDEV,
 	})
 	if err == unix.EXDEV {
 		return 0, errors.New("another mount is in its way")
@@ -271,7 +273,8 @@ func (r *stepRoot) ownPoint(name string) (int, error) {
 // userPoint opens a path in the new root with the user's rights, and makes it if it is missing. Symbolic links are
 // followed as the step would follow them.
 func (r *stepRoot) userPoint(name string, isDir, cover bool, links int) (fd int, err error) {
-	how := &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS}
+	const resolve = unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS
+	how := &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: resolve}
 	if cover {
 		how.Flags |= unix.O_NOFOLLOW
 	}
@@ -333,7 +336,8 @@ func (r *stepRoot) asUser(f func() error) error {
 	}
 	none = own
 	none[0].Effective, none[1].Effective = 0, 0 // a task of root has the uid 0 without them
-	err := cmp.Or(unix.Setfsgid(int(r.HostID(r.GID))), unix.Setfsuid(int(r.HostID(r.UID))), unix.Capset(&header, &none[0]))
+	uid, gid := int(r.HostID(r.UID)), int(r.HostID(r.GID))
+	err := cmp.Or(unix.Setfsgid(gid), unix.Setfsuid(uid), unix.Capset(&header, &none[0]))
 	if err == nil {
 		err = f()
 	}
