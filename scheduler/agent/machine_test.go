@@ -32,3 +32,17 @@ func TestTheOfferKeepsToTheLimitsOfCgroupsUnlessALabelSaysOtherwise(t *testing.T
 		t.Errorf("with a label: got %v", got)
 	}
 }
+
+func TestALabelCanOnlyLowerTheGPUsOfASpec(t *testing.T) {
+	m := NewMachine("one", "127.0.0.1:1", t.TempDir(), nil)
+	for _, c := range []struct {
+		found int
+		label string
+		want  int64
+	}{{4, "", 4}, {4, "2", 2}, {4, "8", 4}, {0, "8", 8}, {0, "", 0}} {
+		m.GPUs = func() (int, bool) { return c.found, c.found > 0 }
+		if got := work.AmountOf(m.Offer(map[string]string{"gpu": c.label}, false).Capacity)[work.GPU]; got != c.want {
+			t.Errorf("%+v: got %d", c, got)
+		}
+	}
+}

@@ -2,6 +2,7 @@ package driver
 
 import (
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"strings"
@@ -10,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/scheduler/driver/shim"
+	"missingos/tests/need"
 )
 
 // standIns has the shape that nvidia-ctk writes. Reading GPU 0 gives nothing, and reading GPU 1 gives zeros.
@@ -164,5 +166,25 @@ func TestAnRDMADeviceComesWithLockedMemory(t *testing.T) {
 		r.prints(r.begin(r.withDevices(r.script("devices=example.com/rdma=all", script)), patience),
 			"/dev/infiniband/uverbs0\n"+want+"\n")
 		r.prints(r.begin(r.withDevices(r.script("", script)), patience), "/dev/infiniband/*\n4\n")
+	})
+}
+
+func TestAContainedTaskReachesTheSocketOfItsDevice(t *testing.T) {
+	need.Program(t, "perl")
+	ways(t, boxed, func(r *rig) {
+		socket := r.TempDir() + "/s"
+		l, err := net.Listen("unix", socket)
+		r.check(err)
+		defer l.Close()
+		r.check(os.Chmod(socket, 0o777))
+		r.withSpec(`{cdiVersion: 0.6.0, kind: example.com/daemon, devices: [{name: a, containerEdits: {mounts: [
+			{hostPath: `+socket+`, containerPath: /run/daemon/socket, options: [ro, bind]},
+			{hostPath: DIR/lib, containerPath: /run/daemon/lib, options: [ro, bind]}]}}]}`, "")
+		for _, uid := range []uint32{0, 1234} {
+			task := r.script("devices=example.com/daemon=a",
+				`perl -MIO::Socket::UNIX -e 'print IO::Socket::UNIX->new("/run/daemon/socket") ? "connected" : $!'`)
+			task.Owner.Uid, task.Owner.Gid, task.Contained = uid, uid, true
+			r.prints(r.begin(r.withDevices(task), patience), "connected")
+		}
 	})
 }

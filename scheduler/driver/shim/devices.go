@@ -1,6 +1,8 @@
 package shim
 
 import (
+	"os"
+	"path"
 	"slices"
 	"strconv"
 
@@ -60,4 +62,15 @@ func (d *Devices) ContainerMounts() (mounts []specs.Mount) {
 		}
 	}
 	return mounts
+}
+
+// sockets lists the mounts that are Unix sockets, such as nvidia-persistenced's. Directories are left out, since a step
+// could have one of the host mounted below them. d may be nil.
+func (d *Devices) sockets(taskRoot string) (paths []string) {
+	for _, m := range d.ContainerMounts() {
+		if info, err := os.Lstat(path.Join(taskRoot, m.Source)); err == nil && info.Mode()&os.ModeSocket != 0 {
+			paths = append(paths, m.Source)
+		}
+	}
+	return paths
 }

@@ -87,7 +87,8 @@ func (f *forker) confine() error {
 		if b.twoStages() {
 			taskRoot = rootInSite
 		}
-		if err := restrictSockets(taskRoot, b.Runtime != nil || b.Nested, f.sockets()...); err != nil {
+		sockets := append(f.sockets(), b.Devices.sockets(taskRoot)...)
+		if err := restrictSockets(taskRoot, b.Runtime != nil || b.Nested, sockets...); err != nil {
 			return err
 		}
 	}
