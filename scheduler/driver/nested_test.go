@@ -64,3 +64,19 @@ func TestARefusedUserNamespaceNamesTheSetting(t *testing.T) {
 		refused(uint32(os.Geteuid())) // the host's root
 	})
 }
+
+func TestATaskThatMayNestHasTheSandboxesFilesInEtc(t *testing.T) {
+	for _, file := range []string{"/etc/hosts", shim.ResolverPath} {
+		if _, err := os.Stat(file); err != nil {
+			t.Skip(err)
+		}
+	}
+	ways(t, boxed, func(r *rig) {
+		r.allowNesting()
+		ours := func(*Task) []byte { return []byte("# ours\n") }
+		r.Extend(Extension{Resolver: ours, Hosts: ours})
+		const script = "exec 2>/dev/null; echo >>/etc/hosts; cat /etc/hosts /etc/resolv.conf; unshare -U echo end"
+		task := r.scriptOf(1234, "", script)
+		r.prints(r.begin(task, patience), "# ours\n# ours\nend\n")
+	})
+}

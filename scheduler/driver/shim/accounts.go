@@ -27,7 +27,7 @@ func (b *builder) accounts(s *shim) {
 	b.mkdir(0o755, root+accountsPath)
 	b.bind(s.Accounts, root+accountsPath)
 	for _, file := range s.accountFiles() {
-		target, ours := ".."+accountsPath+"/"+path.Base(file), site+"/"+path.Base(file)
+		target, ours := ".."+accountsPath+"/"+path.Base(file), b.coverPath(s, file)
 		if s.ownsEtc() {
 			b.link(target, root+file)
 			continue

@@ -28,7 +28,7 @@ func (b *Brief) ownsEtc() bool { return b.PrivateNetwork && b.Resolver != nil ||
 // into /run, which the sandbox does not share.
 func (b *builder) resolver(s *shim) {
 	if s.Hosts != nil && !s.ownsEtc() && s.Runtime == nil {
-		const ours = site + "/hosts"
+		ours := b.coverPath(s, hostsPath)
 		b.do("write", hostsPath, func() error { return os.WriteFile(ours, s.Hosts, 0o644) })
 		b.cover(s, ours, hostsPath)
 	}
@@ -49,7 +49,7 @@ func (b *builder) resolver(s *shim) {
 		b.do("mkdir", real, func() error { return os.MkdirAll(root+filepath.Dir(real), 0o755) })
 		b.do("copy", real, func() error { return os.WriteFile(root+real, text, 0o644) })
 	case text != nil:
-		const ours = site + "/resolv.conf"
+		ours := b.coverPath(s, ResolverPath)
 		b.do("write", ResolverPath, func() error { return os.WriteFile(ours, text, 0o644) })
 		if err == nil {
 			b.bind(ours, root+real)
@@ -104,6 +104,17 @@ func mirror(path string, kind fs.FileMode) (err error) {
 type cover struct {
 	file *os.File
 	path string
+}
+
+// coverPath returns where to make the cover of a file. The kernel mounts it only from a mount that the namespace still
+// has, and a nested sandbox keeps nothing of the site but its root.
+func (b *builder) coverPath(s *shim, path string) string {
+	dir := site
+	if s.Nested {
+		dir = root + "/run/dc/covers"
+		b.do("mkdir", dir, func() error { return os.MkdirAll(dir, 0o755) })
+	}
+	return dir + "/" + filepath.Base(path)
 }
 
 func (b *builder) cover(s *shim, ours, path string) {
