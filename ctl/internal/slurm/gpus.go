@@ -55,7 +55,7 @@ const (
 	bindVariable    = "SLURM_GPU_BIND"
 )
 
-// deriveTasks sets the number of tasks where only the options for GPUs give it.
+// deriveTasks sets the number of tasks where only the options for GPUs give it. It may be called twice.
 func (r *request) deriveTasks() error {
 	total, _ := strconv.Atoi(r.gpuVariables["SLURM_GPUS"][strings.LastIndex(r.gpuVariables["SLURM_GPUS"], ":")+1:])
 	switch {
@@ -68,6 +68,13 @@ func (r *request) deriveTasks() error {
 		r.tasksPerNode = r.tasksPerGPU * int(r.gpus.amount)
 	case r.gpusPerTask > 0 && total > 0 && total%r.gpusPerTask == 0:
 		r.tasks = total / r.gpusPerTask
+	}
+	switch { // a total that follows from the tasks is spread as they are, which may be unevenly
+	case r.gpus.per != perJob || r.tasks == 0:
+	case r.tasks*r.gpusPerTask == int(r.gpus.amount):
+		r.gpus = share{amount: int64(r.gpusPerTask), per: perTask}
+	case r.tasks == r.tasksPerGPU*int(r.gpus.amount):
+		r.gpus = share{}
 	}
 	return nil
 }

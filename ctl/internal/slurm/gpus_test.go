@@ -27,6 +27,7 @@ func TestJobsGetGPUs(t *testing.T) {
 		{"--exclusive -N2", []int64{4, 4}, "quota 77 gpu=1\nquota 7 cpu=99", "[1 1] 8 cores 4 GPUs"},
 		{"-G8", []int64{4, 4}, "", "[1 1] 1 cores 4 GPUs"},
 		{"-G3 --gpus-per-task=1", []int64{4}, "", "[3] 3 cores 3 GPUs"},
+		{"--gpus-per-task=2 -G6", []int64{4, 4}, "", "[2 1] 2 cores 4 GPUs"},
 		{"-G2 --ntasks-per-gpu=2", []int64{4}, "", "[4] 4 cores 2 GPUs"},
 		{"-N2 --gres=gpu:2 --ntasks-per-gpu=2", []int64{4, 4}, "", "[4 4] 4 cores 2 GPUs"},
 		{"-n4 --ntasks-per-gpu=2", []int64{4}, "", "[4] 4 cores 2 GPUs"},
@@ -126,6 +127,8 @@ func TestRanksAreBoundToGPUs(t *testing.T) {
 		{"--gpu-bind=mask_gpu:0x3,C", "", "a[0 1][2 3][0 1][2 3]"},
 		{"-n1 --gpu-bind=map_gpu:7", "", "a[0]"},
 		{"-n1 --gpu-bind=closest", "", "a[0 1 2 3]"},
+		{"--gpus-per-task=1 --gpu-bind=closest", "", "a[0][1][2][3]"},
+		{"--gpu-bind=verbose", "SLURM_NTASKS_PER_GPU=2", "a[0][0][1][1]"},
 		{"", "SLURM_GPUS_PER_TASK=a100:1", "a[0][1][2][3]"},
 		{"", "SLURM_GPUS_PER_TASK=2", "a[0 1][2 3][0 1][2 3]"},
 		{"", "SLURM_NTASKS_PER_GPU=2", "a[0][0][1][1]"},
@@ -138,6 +141,24 @@ func TestRanksAreBoundToGPUs(t *testing.T) {
 		if got, _ := rankGPUs(t, t.TempDir(), []string{"a"}, c[0], c[1]); got != c[2] {
 			t.Errorf("%s srun %s: got %s, want %s", c[1], c[0], got, c[2])
 		}
+	}
+}
+
+func TestATotalOfGPUsFollowsUnevenTasks(t *testing.T) {
+	for line, want := range map[string]string{
+		"--gpus-per-task=2 -G6":  "a[0 1][2 3] b[0 1]",
+		"--ntasks-per-gpu=2 -G3": "a[0][0][1] b[0][0][1]",
+	} {
+		if got, _ := rankGPUs(t, t.TempDir(), []string{"a", "b"}, line); got != want {
+			t.Errorf("srun %s: got %s, want %s", line, got, want)
+		}
+	}
+}
+
+func TestOptionsForGPUsLeaveATerminalOneTask(t *testing.T) {
+	o, _, err := batchEnv("").readStep(strings.Fields("--pty -G2 --gpus-per-task=1 sh"))
+	if err != nil || o.tasks > 1 {
+		t.Errorf("got %d tasks and %v", o.tasks, err)
 	}
 }
 
@@ -159,6 +180,16 @@ func TestStepsShareTheGPUs(t *testing.T) {
 	start("-n2 --gpus-per-task=1", "a[3] b[2]")
 	first.file.Close()
 	start("-n1 -G3", "a[0 1 2]")
+}
+
+// In 0.14 a script could run a monitor beside its main step.
+func TestAStepThatInheritsAllGPUsWaitsForNone(t *testing.T) {
+	dir := t.TempDir()
+	for _, c := range [][2]string{{"-n1 monitor", "a[0 1]"}, {"-n2", "a[0 1][2 3]"}, {"-n1", "a[2 3]"}} {
+		if got, _ := rankGPUs(t, dir, []string{"a"}, c[0], "SLURM_GPUS_PER_TASK=2"); got != c[1] {
+			t.Fatalf("srun %s: got %s, want %s", c[0], got, c[1])
+		}
+	}
 }
 
 func FuzzBinding(f *testing.F) {

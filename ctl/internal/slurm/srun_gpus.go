@@ -17,6 +17,7 @@ import (
 type binding struct {
 	perTask, perGPU int
 	masks           []repeatedMask // for the ranks of a node in turn
+	byDefault       bool           // the ranks are bound as they are without the option
 }
 
 // A repeatedMask has a bit for each of the step's GPUs on a node.
@@ -29,7 +30,9 @@ type repeatedMask struct {
 func parseBinding(v string) *binding {
 	b := &binding{}
 	switch kind, value, _ := strings.Cut(strings.TrimPrefix(v, "verbose,"), ":"); kind {
-	case "none", "closest", "verbose": // processes are not bound to cores, so all GPUs are equally close
+	case "none":
+	case "closest", "verbose": // processes are not bound to cores, so all GPUs are equally close
+		b.byDefault = true
 	case "per_task":
 		if setCount(&b.perTask)(value) != nil {
 			return nil
@@ -147,7 +150,10 @@ func (s *step) bindGPUs(launches []launch) {
 	if s.jobShare.gpus == 0 || s.taken == nil && s.binding == nil {
 		return
 	}
-	b, warned := cmp.Or(s.binding, &binding{perTask: s.gpusPerTask, perGPU: s.tasksPerGPU}), false
+	b, warned := s.binding, false
+	if b == nil || b.byDefault {
+		b = &binding{perTask: s.gpusPerTask, perGPU: s.tasksPerGPU}
+	}
 	for node := range launches {
 		l, gpus := &launches[node], firstGPUs(s.jobShare.gpus)
 		if s.taken != nil {

@@ -38,6 +38,8 @@ type stepLayout struct {
 	gpus     []int // on each node that it uses; nil if it shares all
 	allowed  []int // the nodes that it may use
 	required []int // those of them that it must use
+
+	sharesGPUs bool // it has inherited all GPUs of the job, so it locks none, like a step that asks for none
 }
 
 var errTooManyCores = errors.New("More processors requested than permitted")
@@ -84,6 +86,7 @@ func (a *jobShare) plan(o *stepOptions) (*stepLayout, error) {
 	}
 	var err error
 	l.gpus, err = a.planGPUs(o, l.ranks)
+	l.sharesGPUs = o.inheritedGPUs && len(l.gpus) == len(a.hosts) && slices.Min(l.gpus) == a.gpus
 	return l, err
 }
 
@@ -167,7 +170,10 @@ func (a *jobShare) tryReserve(r *reservation, l *stepLayout, overlap bool) error
 			if _, ok = cores.take(min(l.ranks[i]*l.cores, a.cores)); !ok {
 				return false
 			}
-			if gpus, ok = (byteRange{fd, len(a.hosts)*a.cores + node*a.gpus, a.gpus}).take(len(gpus)); !ok {
+			if !l.sharesGPUs {
+				gpus, ok = byteRange{fd, len(a.hosts)*a.cores + node*a.gpus, a.gpus}.take(len(gpus))
+			}
+			if !ok {
 				cores.release()
 				return false
 			}

@@ -1,7 +1,6 @@
 package slurm
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -68,7 +67,10 @@ func (e *Env) readStep(args []string) (o *stepOptions, command []string, err err
 		}
 	}
 	command, err = e.parse(o.options(e), args, afterOptions)
-	return o, command, cmp.Or(err, o.deriveTasks())
+	if err == nil && !o.terminal { // a terminal is one task, however many its job has
+		err = o.deriveTasks()
+	}
+	return o, command, err
 }
 
 // duration returns the time limit, or 0.
