@@ -136,7 +136,7 @@ func TestRanksAreBoundToGPUs(t *testing.T) {
 		{"-n2 --gpu-bind=none", "SLURM_GPUS_PER_TASK=1", "a[0 1][0 1]"},
 		{"-n1 -G3", "SLURM_GPUS_PER_TASK=1", "a[0 1 2]"},
 		{"-n1 /usr/bin/orted", "SLURM_GPUS_PER_TASK=1", "all"},
-		{"--gres=gpu:5", "", errTooManyGPUs.Error() + ": the step needs 5 GPUs on a node, and the job has 4"},
+		{"--gres=gpu:5", "", "a[0 1 2 3][0 1 2 3][0 1 2 3][0 1 2 3]"},
 	} {
 		if got, _ := rankGPUs(t, t.TempDir(), []string{"a"}, c[0], c[1]); got != c[2] {
 			t.Errorf("%s srun %s: got %s, want %s", c[1], c[0], got, c[2])
@@ -188,6 +188,21 @@ func TestAStepThatInheritsAllGPUsWaitsForNone(t *testing.T) {
 	for _, c := range [][2]string{{"-n1 monitor", "a[0 1]"}, {"-n2", "a[0 1][2 3]"}, {"-n1", "a[2 3]"}} {
 		if got, _ := rankGPUs(t, dir, []string{"a"}, c[0], "SLURM_GPUS_PER_TASK=2"); got != c[1] {
 			t.Fatalf("srun %s: got %s, want %s", c[0], got, c[1])
+		}
+	}
+}
+
+// In 0.14 a server and its client could both ask for all GPUs of their node.
+func TestStepsThatMayShareGPUsAvoidEachOtherAndNeverWait(t *testing.T) {
+	for _, steps := range [][][2]string{
+		{{"-n1 -G4", "a[0 1 2 3]"}, {"-n1 -G4", "b[0 1 2 3]"}, {"-n1 -G4", "a[0 1 2 3]"}, {"-n1 -G1", "a[0]"}},
+		{{"-n1 -G2 --overlap", "a[0 1]"}, {"-n1 -G2 --overlap", "a[2 3]"}, {"-n1 -G3 --overlap -w a", "a[0 1 2]"}},
+	} {
+		dir := t.TempDir()
+		for _, c := range steps {
+			if got, _ := rankGPUs(t, dir, []string{"a", "b"}, c[0]); got != c[1] {
+				t.Fatalf("srun %s: got %s, want %s", c[0], got, c[1])
+			}
 		}
 	}
 }

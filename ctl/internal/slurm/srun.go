@@ -113,6 +113,9 @@ func (e *Env) runInJob(interrupted context.Context, p *stepPlan, id string) (err
 	if err != nil {
 		return fmt.Errorf("%s %s: %w", "Unable to create step for job", id, err)
 	}
+	if l.askedGPUs > p.jobShare.gpus && !p.inheritedGPUs { // Slurm refuses it, but earlier releases ran such steps
+		e.warnf("the step asks for %d GPUs on a node, and gets the %d that the job has", l.askedGPUs, p.jobShare.gpus)
+	}
 	dir, err := e.stepsDir()
 	if err != nil {
 		return err

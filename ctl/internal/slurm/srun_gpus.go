@@ -2,7 +2,6 @@ package slurm
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"math/bits"
 	"path/filepath"
@@ -118,22 +117,17 @@ func (e *Env) ownGPUs() int {
 	return int(count)
 }
 
-var errTooManyGPUs = errors.New("Invalid generic resource (gres) specification")
-
-// planGPUs returns how many GPUs a step takes on each node with these ranks. It returns nil for a step that asks for
-// none, and so shares all.
-func (a *jobShare) planGPUs(o *stepOptions, ranks []int) (counts []int, _ error) {
+// planGPUs returns how many GPUs a step takes on each node with these ranks, and the most that it has asked for on one.
+// It returns nil for a step that asks for none, and so shares all.
+func (a *jobShare) planGPUs(o *stepOptions, ranks []int) (counts []int, asked int) {
 	if o.gpus.per == 0 && o.tasksPerGPU == 0 {
-		return nil, nil
+		return nil, 0
 	}
 	for node, tasks := range ranks {
 		n := int(o.gpusOn(node, len(ranks), tasks))
-		if n > a.gpus && !o.inheritedGPUs {
-			return nil, fmt.Errorf("%w: the step needs %d GPUs on a node, and the job has %d", errTooManyGPUs, n, a.gpus)
-		}
-		counts = append(counts, min(n, a.gpus))
+		counts, asked = append(counts, min(n, a.gpus)), max(asked, n)
 	}
-	return counts, nil
+	return counts, asked
 }
 
 // firstGPUs returns the GPUs of a step that need not mind others.

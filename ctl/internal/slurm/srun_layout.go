@@ -39,7 +39,8 @@ type stepLayout struct {
 	allowed  []int // the nodes that it may use
 	required []int // those of them that it must use
 
-	sharesGPUs bool // it has inherited all GPUs of the job, so it locks none, like a step that asks for none
+	askedGPUs  int  // the most on one node, which may be more than the job has
+	sharesGPUs bool // it asks for all GPUs of its nodes, so it waits for none, like a step that asks for none
 }
 
 var errTooManyCores = errors.New("More processors requested than permitted")
@@ -84,10 +85,9 @@ func (a *jobShare) plan(o *stepOptions) (*stepLayout, error) {
 	case most > max(fit, maxRanksPerNode):
 		return nil, fmt.Errorf("more than %d tasks on a node (maxRanksPerNode)", maxRanksPerNode)
 	}
-	var err error
-	l.gpus, err = a.planGPUs(o, l.ranks)
-	l.sharesGPUs = o.inheritedGPUs && len(l.gpus) == len(a.hosts) && slices.Min(l.gpus) == a.gpus
-	return l, err
+	l.gpus, l.askedGPUs = a.planGPUs(o, l.ranks)
+	l.sharesGPUs = len(l.gpus) > 0 && slices.Min(l.gpus) == a.gpus
+	return l, nil
 }
 
 // choose returns the nodes for l.ranks, or nil if too few are free. take tries to get, on a node, what
@@ -160,29 +160,11 @@ func (a *jobShare) tryReserve(r *reservation, l *stepLayout, overlap bool) error
 	if err := unix.Flock(int(fd), unix.LOCK_EX); err != nil {
 		return err
 	}
-	r.nodes = l.choose(func(node, i int) bool {
-		var gpus []int
-		if l.gpus != nil {
-			gpus = firstGPUs(l.gpus[i])
-		}
-		if !overlap {
-			cores, ok := byteRange{fd, node * a.cores, a.cores}, false
-			if _, ok = cores.take(min(l.ranks[i]*l.cores, a.cores)); !ok {
-				return false
-			}
-			if !l.sharesGPUs {
-				gpus, ok = byteRange{fd, len(a.hosts)*a.cores + node*a.gpus, a.gpus}.take(len(gpus))
-			}
-			if !ok {
-				cores.release()
-				return false
-			}
-		}
-		if l.gpus != nil {
-			r.gpus = append(r.gpus, gpus)
-		}
-		return true
-	})
+	shares := l.gpus != nil && (overlap || l.sharesGPUs)
+	if a.takeNodes(r, l, overlap, shares, true); r.nodes == nil && shares {
+		byteRange{fd: fd}.release() // a size of 0 is the whole file
+		a.takeNodes(r, l, overlap, shares, false)
+	}
 	if r.nodes == nil {
 		return nil
 	}
@@ -191,6 +173,37 @@ func (a *jobShare) tryReserve(r *reservation, l *stepLayout, overlap bool) error
 		_, err = r.file.WriteAt([]byte(strconv.Itoa(r.id+1)), 0)
 	}
 	return errors.Join(err, unix.Flock(int(fd), unix.LOCK_UN))
+}
+
+// takeNodes fills in the nodes and GPUs of r. Steps that may share GPUs lock them in a range of their own, so that they
+// avoid each other where they can, and hold up no other step. Without lockGPUs a step gets the first ones.
+func (a *jobShare) takeNodes(r *reservation, l *stepLayout, overlap, shares, lockGPUs bool) {
+	fd, firstGPU := r.file.Fd(), len(a.hosts)*a.cores
+	if shares {
+		firstGPU += len(a.hosts) * a.gpus
+	}
+	r.gpus = nil
+	r.nodes = l.choose(func(node, i int) bool {
+		cores := byteRange{fd, node * a.cores, a.cores}
+		if !overlap {
+			if _, ok := cores.take(min(l.ranks[i]*l.cores, a.cores)); !ok {
+				return false
+			}
+		}
+		if l.gpus == nil {
+			return true
+		}
+		gpus, ok := firstGPUs(l.gpus[i]), true
+		if lockGPUs {
+			gpus, ok = byteRange{fd, firstGPU + node*a.gpus, a.gpus}.take(l.gpus[i])
+		}
+		if !ok {
+			cores.release()
+			return false
+		}
+		r.gpus = append(r.gpus, gpus)
+		return true
+	})
 }
 
 // A byteRange stands for the cores or the GPUs of a node, in the file of a reservation.

@@ -179,7 +179,7 @@ func (n *nodeStep) prepare(l rankLaunch, env []string) (_ *rank, err error) {
 		return nil, err
 	}
 	r.cmd.Stdin, r.cmd.Stdout, r.cmd.Stderr = r.theirs[0], r.theirs[1], r.theirs[2]
-	if l.Number == 0 {
+	if l.Number == 0 && n.e.getenv(imageVariable) == "" { // the setting does not help in an image
 		warnOfNesting(r.theirs[2], n.Command)
 	}
 	if !n.PMI {

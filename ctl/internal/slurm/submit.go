@@ -185,7 +185,8 @@ func (e *Env) exported(export string) map[string]string {
 	hasGPUs := e.getenv(jobspec.GPUsVariable) != ""
 	for _, entry := range e.Environ {
 		name, value, _ := strings.Cut(entry, "=")
-		ofJob := inJob && (strings.HasPrefix(name, "SLURM") || strings.HasPrefix(name, "PMI_")) || entry == noPMIx ||
+		ofJob := inJob && (strings.HasPrefix(name, "SLURM") || strings.HasPrefix(name, "PMI_")) ||
+			entry == noPMIx || entry == onlyPMI1 && e.getenv("PMIX_NAMESPACE") != "" ||
 			hasGPUs && slices.Contains([]string{jobspec.GPUsVariable, "ROCR_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL"}, name)
 		if !ofJob && !slices.Contains(neverExported, name) {
 			own[name] = value
