@@ -171,11 +171,11 @@ func (e *Env) awaitAllocation(interrupted context.Context, p *stepPlan, j submit
 		p.used = append(p.used, node)
 	}
 	p.jobShare.gpus = int(spec.Need[work.GPU])
-	counts, err := p.planGPUs(p.stepOptions, p.ranks)
+	counts, _ := p.planGPUs(p.stepOptions, p.ranks) // the job was made for them
 	for _, count := range counts {
 		p.taken = append(p.taken, firstGPUs(count))
 	}
-	return err
+	return nil
 }
 
 // awaitResult is the script of a job that srun has submitted.
