@@ -19,7 +19,7 @@ import (
 
 // This file gives tasks the devices of the node's CDI specs (docs/design/devices.md).
 
-// GPUs returns how many the node's CDI specs describe, or once did for running tasks. Without such a spec, ok is false.
+// GPUs returns how many the node's CDI specs describe, or once did for running tasks. Without either, ok is false.
 func (d *Driver) GPUs() (count int, ok bool) {
 	c := d.devices.Catalog()
 	held := 0 // with fewer than those, the node would have no space for any task
@@ -28,7 +28,7 @@ func (d *Driver) GPUs() (count int, ok bool) {
 			held += len(t.GPUs)
 		}
 	}
-	return max(c.GPUs(), held), c.HasGPUSpec
+	return max(c.GPUs(), held), c.HasGPUSpec || held > 0
 }
 
 // DeviceGaps lists why tasks cannot have some of the node's devices. Each entry has the form "fault; advice".
@@ -66,7 +66,7 @@ func (d *Driver) ChooseDevices(t *Task, holders []*Task, labelled bool) (bool, e
 			}
 		}
 	}
-	if !c.HasGPUSpec && labelled {
+	if !c.HasGPUSpec && labelled && len(held.Parts) == 0 { // or else it could open a GPU that a spec gave to another
 		count = 0
 	}
 	choice, err := c.Choose(names, count, held)

@@ -188,3 +188,25 @@ func TestAContainedTaskReachesTheSocketOfItsDevice(t *testing.T) {
 		}
 	})
 }
+
+func TestALabelGivesNoGPUsWhileATaskHasOneFromASpec(t *testing.T) {
+	ways(t, boxed, func(r *rig) {
+		dir := r.withSpec(standIns, standInHook)
+		p := r.begin(r.withDevices(r.script("gpu=1", upForGood)), 5*patience)
+		r.upOrEnded(p)
+		r.check(os.Remove(dir + "/a.yaml"))
+		p = r.restart(func() {})[0]
+		if count, ok := r.GPUs(); count != 1 || !ok {
+			r.Errorf("the node has %d GPUs, and its label counts: %v", count, !ok)
+		}
+		if ok, _ := r.ChooseDevices(r.script("gpu=1", ""), []*Task{p.Task()}, true); ok {
+			r.Error("a task would get the files of all GPUs")
+		}
+		p.Abort()
+		r.wait(p)
+		r.until("the label counts again", func() bool { _, ok := r.GPUs(); return !ok })
+		if ok, err := r.ChooseDevices(r.script("gpu=1", ""), nil, true); !ok {
+			r.Error("the label gives no GPU:", err)
+		}
+	})
+}
