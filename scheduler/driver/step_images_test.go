@@ -171,3 +171,13 @@ func TestAStepInAnImageGetsTheDevicesOfItsTask(t *testing.T) {
 		}
 	})
 }
+
+func TestTheShimRefusesAnOverlongNameOfAnImage(t *testing.T) {
+	withDcctl(t, 0o755)
+	ways(t, inImage, func(r *rig) {
+		p := r.sbatchUp(r.sbatch("", upForGood))
+		if got := r.openStep(p, strings.Repeat("x", 5000)).image.Error; !strings.Contains(got, "longer than a path") {
+			r.Errorf("got %q", got)
+		}
+	})
+}

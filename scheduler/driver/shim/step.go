@@ -64,8 +64,10 @@ func (s *shim) acceptSteps(listener *os.File) {
 			fd, _, err := unix.Accept4(int(listener), unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK)
 			if err == nil {
 				go s.serveStep(os.NewFile(uintptr(fd), "step"))
+			} else if err != unix.EAGAIN { // no new event comes for the connections that wait already
+				time.Sleep(newsPause)
 			}
-			return err == nil
+			return err != unix.EAGAIN
 		})
 	}
 }
@@ -87,6 +89,10 @@ func (s *shim) serveStep(client *os.File) {
 	var request imagestep.Request
 	fds, err := imagestep.Receive(client, &request)
 	if closeAll(fds); err != nil {
+		return
+	}
+	if len(request.Image) > unix.PathMax {
+		_ = imagestep.Send(client, imagestep.Image{Error: "the image's name is longer than a path may be"})
 		return
 	}
 	var order stepOrder
