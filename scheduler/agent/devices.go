@@ -7,11 +7,15 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"missingos/scheduler/driver"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc/work"
 )
+
+// specsPause is how often a task that waits for GPUs looks whether a new spec has added some.
+const specsPause = 5 * time.Second
 
 // A deviceChooser is a Runner that reads CDI specs, as [driver.Driver] does.
 type deviceChooser interface {
@@ -33,7 +37,10 @@ func (a *Agent) claimDevices(ctx context.Context, job *driver.Task) error {
 		if freed == nil {
 			return err
 		}
-		if !await(ctx, freed) {
+		select {
+		case <-freed:
+		case <-time.After(specsPause):
+		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
