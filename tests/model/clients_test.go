@@ -141,6 +141,9 @@ func (w *world) start() []workload {
 	if w.has(queues) {
 		all = append(all, startQueue(w))
 	}
+	if w.has(snapshots) {
+		all = append(all, startDiskSnapshot(w))
+	}
 	if w.codes() {
 		all = append(all, startCoding(w))
 	}
