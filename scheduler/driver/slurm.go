@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"os"
 	"os/exec"
 	"path"
 	"slices"
@@ -89,7 +90,7 @@ func (p *Process) addSlurmEnv(env map[string]string, dir, root string) {
 			numbers = append(numbers, fmt.Sprint(n))
 		}
 		env["SLURM_JOB_GPUS"], env[jobspec.GPUsVariable] = strings.Join(numbers, ","), env["CUDA_VISIBLE_DEVICES"]
-		maps.Copy(env, jobspec.GPUVariables(strings.Split(env[jobspec.GPUsVariable], ",")))
+		maps.Copy(env, jobspec.GPUVariables(strings.Split(env[jobspec.GPUsVariable], ","), os.Stat))
 	}
 	mount, b := cmp.Or(p.Slurm.TreeAlias, root), &t.Spec.Sbatch
 	env["DC_ROOT"], env["DC_MOUNT"], env[jobspec.TaskDirVariable] = root, mount, dir

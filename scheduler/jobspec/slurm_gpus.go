@@ -1,7 +1,7 @@
 package jobspec
 
 import (
-	"os"
+	"io/fs"
 	"strconv"
 	"strings"
 )
@@ -9,10 +9,11 @@ import (
 // GPUsVariable lists the GPUs of a task of sbatch as CUDA_VISIBLE_DEVICES does at its start, for srun to divide.
 const GPUsVariable = "DC_SLURM_GPUS"
 
-// GPUVariables returns the variables that confine a process on this machine to some GPUs, as Slurm sets them.
-func GPUVariables(visible []string) map[string]string {
-	_, amd := os.Stat("/dev/kfd")
-	_, nvidia := os.Stat("/dev/nvidiactl")
+// GPUVariables returns the variables that confine a process to some GPUs, as Slurm sets them. stat looks at the
+// files of its machine.
+func GPUVariables(visible []string, stat func(string) (fs.FileInfo, error)) map[string]string {
+	_, amd := stat("/dev/kfd")
+	_, nvidia := stat("/dev/nvidiactl")
 	return gpuVariables(visible, amd == nil && nvidia != nil)
 }
 

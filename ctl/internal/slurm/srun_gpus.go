@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"math/bits"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -186,7 +187,7 @@ func (n *nodeStep) gpuEnvironment(r rankLaunch) (env []string) {
 		}
 		return own
 	}
-	for name, value := range jobspec.GPUVariables(pick(all)) {
+	for name, value := range jobspec.GPUVariables(pick(all), os.Stat) {
 		env = append(env, name+"="+value)
 	}
 	return append(env, fmt.Sprint("SLURM_GPUS_ON_NODE=", n.StepGPUs),
