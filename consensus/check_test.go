@@ -189,7 +189,12 @@ func TestAReplicaThatIsWrongDoesNotLead(t *testing.T) {
 		t.Error("it was handed the leadership")
 	}
 	eventually(t, func() bool {
-		if wrong.group.raft.State() == raft.Follower {
+		// With a shorter log it would lose, and the winner's first entry would put it behind again.
+		behind := false
+		for _, other := range c.nodes {
+			behind = behind || other.group.raft.LastIndex() > wrong.group.raft.LastIndex()
+		}
+		if wrong.group.raft.State() == raft.Follower && !behind {
 			c.stand(id)
 		}
 		return wrong.group.raft.State() == raft.Leader
