@@ -33,6 +33,8 @@ var allowedCopies = map[string]string{
 	"storage/machine/job/legacy/nodes.go: a growing delay": "it replays old logs, whose results must never change",
 	"storage/machine/job/nodes.go: a growing delay":        "a task's restart delay is replicated state",
 
+	"ctl/internal/slurm/request.go: a table of size units": "its k and M are short options of sbatch",
+
 	"scheduler/jobspec/docker.go: a table of size units":     "the kernel reads the size of a tmpfs",
 	"scheduler/jobspec/submission.go: a table of size units": "it tells what release 0.11 reads",
 	"scheduler/jobspec/submission.go: a parser of durations": "it tells what release 0.11 reads",
