@@ -10,7 +10,7 @@ import (
 
 func deviceFlags(f *flags, s *builtin.Settings) {
 	items := func(list string) []string { return strings.FieldsFunc(list, func(r rune) bool { return r == ',' }) }
-	s.CDIDirs = []string{"/etc/cdi", "/var/run/cdi"}
+	s.CDIDirs = "/etc/cdi,/var/run/cdi"
 	var given []string
 	f.Func("cdi-dir", "where the CDI specs of devices are, as DIR[,DIR...]; may be repeated", func(list string) error {
 		for _, dir := range items(list) {
@@ -20,7 +20,7 @@ func deviceFlags(f *flags, s *builtin.Settings) {
 			}
 			given = append(given, dir)
 		}
-		s.CDIDirs = given
+		s.CDIDirs = strings.Join(given, ",")
 		return nil
 	})
 	f.Func("default-device", "a device for all tasks with GPUs and all jobs of sbatch", func(list string) error {
@@ -28,7 +28,7 @@ func deviceFlags(f *flags, s *builtin.Settings) {
 			if err := jobspec.CheckDeviceName(name); err != nil {
 				return err
 			}
-			s.DefaultDevices = append(s.DefaultDevices, name)
+			s.DefaultDevices = strings.TrimPrefix(s.DefaultDevices+","+name, ",")
 		}
 		return nil
 	})

@@ -110,7 +110,10 @@ func batchTask(j *work.Job, t *work.Task, node string) work.BatchTask {
 		Task: t.Index, State: work.Word(t.State), Attempt: t.Attempt, Node: node,
 		PlacedMs: t.PlacedMs, EndedMs: t.EndedMs,
 		Ending: t.Active() && (!t.Staying() || t.Version != j.Effective || j.Phase == work.Job_STOPPING),
-		Lost:   t.Cause == work.Task_LOST, TimedOut: t.TimedOut, OutOfMemory: t.OutOfMemory, GPUs: t.Gpus,
+		Lost:   t.Cause == work.Task_LOST, TimedOut: t.TimedOut, OutOfMemory: t.OutOfMemory,
+	}
+	if len(t.Gpus) > 0 {
+		out.GPUs = &t.Gpus
 	}
 	if c := t.Consumed; c != nil {
 		out.Usage = work.BatchUsage{UserMicros: c.UserMicros, SystemMicros: c.SystemMicros, MaxRSSBytes: c.MaxRssBytes}

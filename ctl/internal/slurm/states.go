@@ -96,7 +96,9 @@ func (el *element) setTask(t *work.BatchTask) {
 	el.state, el.reason = taskState(t, el.job.Paused)
 	if el.startMs, el.endMs = t.PlacedMs, t.EndedMs; t.Attempt > 0 {
 		el.nodes, el.restarts = []string{t.Node}, t.Attempt-1
-		el.gpus = [][]uint32{t.GPUs}
+		if el.gpus = make([][]uint32, 1); t.GPUs != nil {
+			el.gpus[0] = *t.GPUs
+		}
 	}
 	el.usage = t.Usage
 	if t.Exit != nil {

@@ -79,7 +79,8 @@ type BatchTask struct {
 	TimedOut    bool   `json:"timed_out,omitempty"`
 	OutOfMemory bool   `json:"oom,omitempty"`
 
-	GPUs  []uint32   `json:"gpus,omitempty"` // their numbers on the node, while it runs
+	// GPUs are their numbers on the node, while it runs. It is a pointer so that BatchTask stays comparable.
+	GPUs  *[]uint32  `json:"gpus,omitempty"`
 	Usage BatchUsage `json:"usage,omitzero"`
 }
 

@@ -42,8 +42,8 @@ type Settings struct {
 	CacheBytes int64
 	// NestedContainers lets the node's tasks make user namespaces.
 	NestedContainers bool
-	// CDIDirs and DefaultDevices are those of driver.Config.
-	CDIDirs, DefaultDevices []string
+	// CDIDirs and DefaultDevices are those of driver.Config, separated by commas so that Settings stays comparable.
+	CDIDirs, DefaultDevices string
 	// TaskCgroup is the directory of the delegated cgroup below which tasks run; "" is none.
 	TaskCgroup string
 }

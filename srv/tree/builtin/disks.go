@@ -30,8 +30,10 @@ func (l *DiskList) Add(dirs string) error {
 	return nil
 }
 
-func (l DiskList) dirs() []string {
-	return strings.FieldsFunc(string(l), func(r rune) bool { return r == ',' })
+func (l DiskList) dirs() []string { return splitList(string(l)) }
+
+func splitList(list string) []string {
+	return strings.FieldsFunc(list, func(r rune) bool { return r == ',' })
 }
 
 func (b *set) openDisks(env *tree.Env) (*block.Set, error) {

@@ -100,7 +100,7 @@ func (b *set) volumeFiles(env *tree.Env) job.Files {
 func (b *set) newDriver(env *tree.Env) (*driver.Driver, error) {
 	cfg := driver.Config{Dir: env.Dir, Shim: b.core.Shim, Log: env.Log, Spans: env.Spans, Cgroup: b.settings.TaskCgroup}
 	cfg.Users = env.Auth
-	cfg.CDIDirs, cfg.DefaultDevices = b.settings.CDIDirs, b.settings.DefaultDevices
+	cfg.CDIDirs, cfg.DefaultDevices = splitList(b.settings.CDIDirs), splitList(b.settings.DefaultDevices)
 	cfg.NestedContainers = b.settings.NestedContainers
 	cfg.Data = func(ctx context.Context, _ *work.Owner) fs.FS {
 		reader, _ := dc.PrincipalOf(ctx) // the agent has put the job there
