@@ -56,7 +56,10 @@ type inputChunk struct {
 // runNodeStep is the helper "step".
 func (e *Env) runNodeStep() error {
 	signals := make(chan os.Signal, 4)
-	signal.Notify(signals, unix.SIGTERM, unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGPIPE)
+	signal.Notify(signals, unix.SIGTERM, unix.SIGHUP, unix.SIGINT, unix.SIGQUIT)
+	// A rank may close its input, and a daemon that restarts closes a session's pipes. Neither ends the step. The signal
+	// is not ignored, since the ranks would inherit that.
+	signal.Notify(make(chan os.Signal, 1), unix.SIGPIPE)
 	n, fromSrun := &nodeStep{e: e, toSrun: gob.NewEncoder(e.Stdout)}, gob.NewDecoder(e.Stdin)
 	if err := fromSrun.Decode(&n.launch); err != nil {
 		return fmt.Errorf("the step has not arrived: %w", err)
