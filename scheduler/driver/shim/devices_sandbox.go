@@ -174,15 +174,7 @@ func attach(source *os.File, m specs.Mount, point string) error {
 			"noexec": unix.MOUNT_ATTR_NOEXEC,
 		}[option]
 	}
-	if err := unix.MountSetattr(mount, "", unix.AT_EMPTY_PATH|recursive, attr); err != nil {
-		return err
-	}
-	at, err := openInRoot(point, unix.O_PATH)
-	if err != nil {
-		return err
-	}
-	defer unix.Close(at)
-	return unix.MoveMount(mount, "", at, "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH)
+	return attachInRoot(mount, recursive, attr, point)
 }
 
 // allowLocking raises the shim's own limit, which all processes of the task inherit. Locked memory counts as the

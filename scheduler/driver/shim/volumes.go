@@ -145,7 +145,13 @@ func (s *shim) mountVolume(v Volume, point string) error {
 	if v.ReadOnly {
 		attr.Attr_set |= unix.MOUNT_ATTR_RDONLY
 	}
-	if err := unix.MountSetattr(mount, "", unix.AT_EMPTY_PATH, attr); err != nil {
+	return attachInRoot(mount, 0, attr, point)
+}
+
+// attachInRoot gives a detached mount its attributes, and puts it at a point of the new root. The flags are those of
+// mount_setattr(2).
+func attachInRoot(mount int, flags uint, attr *unix.MountAttr, point string) error {
+	if err := unix.MountSetattr(mount, "", unix.AT_EMPTY_PATH|flags, attr); err != nil {
 		return err
 	}
 	at, err := openInRoot(point, unix.O_PATH)
