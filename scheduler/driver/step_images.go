@@ -18,7 +18,6 @@ import (
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
 	"missingos/srv/dc/imagestore"
-	"missingos/srv/dc/work"
 )
 
 // stepImagesDir, in a task's directory, has a symbolic link to each image that its steps have used. So the next daemon
@@ -77,15 +76,8 @@ func (p *Process) unpackForStep(ctx context.Context, name string) (*image.Image,
 	if t == nil || p.driver.cfg.Data == nil {
 		return nil, errors.New("this node cannot run images")
 	}
-	reader := dc.Principal{UID: t.Owner.Uid, GID: t.Owner.Gid, Groups: t.Owner.Groups, Job: t.Job}
-	if t.Via != nil {
-		via := *t.Via
-		via.Believed = false
-		if len(t.Spec.Mounts) > 0 {
-			via.Narrowed, via.Only = true, work.Grants(t.Spec.Mounts)
-		}
-		reader.Via = &via
-	}
+	reader := t.Principal()
+	reader.Via.Believed = false
 	data := p.driver.cfg.Data(dc.WithPrincipal(ctx, reader), t.Owner)
 	name, err := stepImageName(data, name, t.Owner.Uid)
 	if err != nil {
