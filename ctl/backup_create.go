@@ -59,8 +59,8 @@ func backupCreateCommand() *Command {
 			"as root on any node. Unless it runs on a terminal or with --json, it prints only warnings and errors. " +
 			"`dcd restore` makes a new cluster from a backup.\n" + destinationHelp + " It must be new, empty, " +
 			"or hold backups of this cluster with the same recipients. It warns when it starts a destination " +
-			"on one of the node's own disks, or one whose backups have vanished. If those were on another disk, which " +
-			"is then probably not mounted, it fails.\n" + writersHelp + "\n" +
+			"on one of the node's own drives, or one whose backups have vanished. If those were on another " +
+			"drive, which is then probably not mounted, it fails.\n" + writersHelp + "\n" +
 			"With --path it stores one directory of /dc/data, without snapshots and trashes, in a DEST of its own. " +
 			"Only `dcctl backup restore` restores that, and `dcctl doctor` does not count it. It keeps the rows " +
 			"that it needs in $TMPDIR or /var/tmp.",
@@ -105,7 +105,8 @@ func (o *createOptions) addWriterFlags(fs *flag.FlagSet) {
 			}
 			return nil
 		})
-	fs.BoolVar(&o.startOver, "new", false, "accept that the backups in DEST are gone, or that it is on this node's disk")
+	fs.BoolVar(&o.startOver, "new", false,
+		"accept that the backups in DEST are gone, or that it is on this node's drive")
 }
 
 // parseRate reads --rate, where 0 is no limit.

@@ -48,7 +48,7 @@ func dataGroupCommands() []*Command {
 		},
 		{
 			Noun: "data", Verb: "spread", Short: "spread new directories of /dc/data over several groups",
-			Long: "One group is limited by one leader and three disks. This command creates more groups and " +
+			Long: "One group is limited by one leader and three drives. This command creates more groups and " +
 				"spreads new directories over them, with everything that is created in them. --dirs chooses which " +
 				"directories: `top` (the first two levels, and those whose parent has 512 subdirectories), `all` " +
 				"or `none`. Existing files stay where they are; see `dcctl data move` and `dcctl data split`.\n" +

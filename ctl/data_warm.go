@@ -34,7 +34,7 @@ func dataWarmCommand() *Command {
 	return &Command{
 		Noun: "data", Verb: "warm", Args: "PATH",
 		Short: "fill this node's cache with a file or directory",
-		Long: "Reads all regular files at or below PATH as the caller, no faster than the cache's disk takes them. " +
+		Long: "Reads all regular files at or below PATH as the caller, no faster than the cache's drive takes them. " +
 			"Later reads on this node then fetch no blocks. Symbolic links below PATH are not followed. Nothing is " +
 			"pinned: other reads or a lack of space can evict the blocks. `dcd run --cache` sets the cache's size.\n" +
 			"With plain tools: cat FILE > /dev/null; cat /dc/data/.dc/cache",

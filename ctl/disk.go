@@ -24,7 +24,7 @@ func diskCommands() []*Command {
 	change := func(action dcpb.DisksChangeRequest_Action) func(context.Context, *Env, any, []string) error {
 		return func(ctx context.Context, env *Env, opts any, args []string) error {
 			if len(args) != 1 {
-				return usagef("name the directory of one disk")
+				return usagef("name the directory of one drive")
 			}
 			dir, err := filepath.Abs(args[0])
 			if err != nil {
@@ -39,40 +39,40 @@ func diskCommands() []*Command {
 	return []*Command{
 		{
 			Noun: "disk", Verb: "ls",
-			Short: "list the disks on which this node keeps blocks",
+			Short: "list the drives on which this node keeps blocks",
 			Long: "The first is the node's own directory. FREE is what blocks may still take. The metrics " +
-				"dc_store_* show the disks of all nodes.",
+				"dc_store_* show the drives of all nodes.",
 			Example: "dcctl disk ls",
 			Run:     runDiskLs,
 		},
 		{
 			Noun: "disk", Verb: "add", Args: "DIR",
-			Short: "keep blocks on another disk of this node",
-			Long: "Mount the disk at DIR first. The node remembers it, and never writes to DIR while the disk is " +
-				"not there. New blocks go to the disks in proportion to their free space. For a disk that has " +
+			Short: "keep blocks on another drive of this node",
+			Long: "Mount the drive at DIR first. The node remembers it, and never writes to DIR while the drive is " +
+				"not there. New blocks go to the drives in proportion to their free space. For a drive that has " +
 				"failed, the command opens it again with the blocks that it still has.",
 			Example: "dcctl disk add /mnt/disk2",
 			Run:     change(dcpb.DisksChangeRequest_ADD),
 		},
 		{
 			Noun: "disk", Verb: "drain", Args: "DIR",
-			Short: "move the blocks of a disk to the other disks of this node",
-			Long: "The command waits until the disk is empty. The drain goes on after Ctrl-C and after a restart, " +
-				"and the disk takes no new blocks until `dcctl disk undrain`. The node's own directory can be " +
+			Short: "move the blocks of a drive to the other drives of this node",
+			Long: "The command waits until the drive is empty. The drain goes on after Ctrl-C and after a restart, " +
+				"and the drive takes no new blocks until `dcctl disk undrain`. The node's own directory can be " +
 				"drained too, and then keeps everything but blocks.",
 			Example: "dcctl disk drain /mnt/disk2",
 			Run:     change(dcpb.DisksChangeRequest_DRAIN),
 		},
 		{
 			Noun: "disk", Verb: "undrain", Args: "DIR",
-			Short:   "let a drained disk take blocks again",
+			Short:   "let a drained drive take blocks again",
 			Example: "dcctl disk undrain /mnt/disk2",
 			Run:     change(dcpb.DisksChangeRequest_UNDRAIN),
 		},
 		{
 			Noun: "disk", Verb: "rm", Args: "DIR",
-			Short:   "stop using a disk that is drained or does not work",
-			Long:    "The disk can then be unmounted. No file on it is deleted.",
+			Short:   "stop using a drive that is drained or does not work",
+			Long:    "The drive can then be unmounted. No file on it is deleted.",
 			Example: "dcctl disk rm /mnt/disk2",
 			Flags: func(fs *flag.FlagSet) any {
 				return fs.Bool("force", false, "give up its blocks; those that have no other copy are lost")

@@ -34,7 +34,7 @@ func doctorCommands() []*Command {
 		Noun:  "doctor",
 		Short: "check the machines and the cluster, and say what to do about each fault",
 		Long: "Has every node check its kernel and that kernel's features and limits, FUSE, cgroups, clock, " +
-			"disk, runtime of images and connections to the other nodes and the ports of their tasks, and " +
+			"drive, runtime of images and connections to the other nodes and the ports of their tasks, and " +
 			"checks the quorum, versions, certificates and last backup. It also shows every alert, and counts a " +
 			"critical one as a problem. It needs neither a quorum nor a mount.\n" +
 			"Without a daemon it checks only this machine, so it can run before `dcd init`. Checking the cluster " +

@@ -23,7 +23,7 @@ type usageOptions struct {
 
 func usageCommand() *Command {
 	return &Command{
-		Noun: "usage", Short: "show who uses the disks and the processors",
+		Noun: "usage", Short: "show who uses the drives and the processors",
 		Long: "Lists the space in files, tables, topics, the scratch space of tasks and local volumes, and the " +
 			"processor time of jobs, with the most space first. Sizes are those of one copy. Files, tables and " +
 			"topics belong to no job. `--by tree` lists each directory at the top of /dc/data, each table and " +

@@ -37,7 +37,7 @@ flags:
   --advertise HOST:PORT  the address that other nodes dial
   --name NAME            the node's name (default: the host name)
   --mount PATH           where to mount the tree
-  --reserve SIZE         disk space that the node will keep free, as for "dcd run" (default: 5% of the disk)
+  --reserve SIZE         disk space that the node will keep free, as for "dcd run" (default: 5% of the drive)
   --no-space-check       begin although the files would not fit uncompressed; it still stops at the reserve
   --defer-blocks         restore all but the content of files, for a backup that is larger than this machine; then add
                          nodes, and run "dcctl backup restore-blocks DEST"

@@ -56,17 +56,17 @@ flags of run:
   --trace-slow TIME      the duration from which /dc/trace/slow keeps an operation (default 100ms)
   --otlp URL             export traces to this OTLP/HTTP collector, such as http://collector:4318
   --label KEY=VALUE      set a label; may be repeated. Replicas are spread over "zone" and "rack"
-  --reserve SIZE         disk space to keep free, such as 500M (default: 5% of the disk)
-  --store DIR            a further disk for blocks of files; may be repeated. See "dcctl help disk"
-  --store-size SIZE      space that blocks of files may use on each disk (default: all but the reserve)
-  --cache SIZE           disk space for blocks read from other nodes; 0 turns it off (default: 10% of the disk)
+  --reserve SIZE         disk space to keep free, such as 500M (default: 5% of the drive)
+  --store DIR            a further drive for blocks of files; may be repeated. See "dcctl help disk"
+  --store-size SIZE      space that blocks of files may use on each drive (default: all but the reserve)
+  --cache SIZE           disk space for blocks read from other nodes; 0 turns it off (default: 10% of the drive)
   --dead-after TIME      how long a node may be silent before its replicas are replaced (default 5m)
   --session-ttl TIME     how long this node keeps its locks while it is silent, 3s to 5m (default 10s)
   --cert-lifetime TIME   how long this node's certificates last; they renew by themselves (default 720h)
   --compare-every TIME   how often replicas are scrubbed and, if changed, compared (default 1h; negative: never)
   --scrub-every TIME     how often every block is read and verified (default 168h; negative: never)
   --snapshot-rate SIZE   bytes per second for sending Raft snapshots, and for receiving them (default 32M)
-  --repair-rate SIZE     bytes per second and node for repairing and rebalancing blocks (default: up to 32M a disk)
+  --repair-rate SIZE     bytes per second and node for repairing and rebalancing blocks (default: up to 32M a drive)
   --metrics-interval TIME
                          how often metrics are sampled (default 10s)
   --metrics-block TIME   how often samples are sealed into a file and copied to /dc/data (default 30m)
