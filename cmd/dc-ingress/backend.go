@@ -21,8 +21,8 @@ import (
 	"missingos/scheduler/driver/proxy"
 )
 
-// Requests go to tasks in HTTP/1.1. http.Transport hands each of them to two more goroutines, so here the goroutine of
-// the request writes it and reads the response itself.
+// Requests other than gRPC go to tasks in HTTP/1.1. http.Transport hands each of them to two more goroutines, so here
+// the goroutine of the request writes it and reads the response itself.
 
 const (
 	dialTimeout      = 2 * time.Second
@@ -53,12 +53,14 @@ type backendKey struct {
 type backend struct {
 	backendKey
 	avoidUntil atomic.Pointer[time.Time]
-	keepsIdle  atomic.Bool // see provenIdle
+	keepsIdle  atomic.Bool               // see provenIdle
+	http1Until atomic.Pointer[time.Time] // the task has answered the preface of HTTP/2 with something else
 
-	mu      sync.Mutex
-	idle    []*connection // the one that was used last is last
-	expiry  *time.Timer   // nil while none is set
-	retired bool
+	mu           sync.Mutex
+	idle         []*connection // the one that was used last is last
+	idleForCalls []*callConnection
+	expiry       *time.Timer // nil while none is set
+	retired      bool
 }
 
 type connection struct {
@@ -93,6 +95,17 @@ func (b *backend) dial(ctx context.Context, client *proxy.Client) (*connection, 
 	c.limit.R = c.stream
 	c.in, c.out = bufio.NewReader(&c.limit), bufio.NewWriter(c.stream)
 	return c, nil
+}
+
+// connect returns an idle connection if that is usable, or a new one.
+func (b *backend) connect(ctx context.Context, as *proxy.Client, usable func(*connection) bool) (*connection, error) {
+	if c := b.takeIdle(); c != nil {
+		if usable(c) {
+			return c, nil
+		}
+		c.stream.Close() // the task may serve only one connection at a time
+	}
+	return b.dial(ctx, as)
 }
 
 // takeIdle returns a connection that the task has neither closed nor written to, or nil.
@@ -169,6 +182,9 @@ func (b *backend) retire() {
 	b.retired = true
 	b.mu.Unlock()
 	b.expire()
+	for c := b.takeIdleForCall(); c != nil; c = b.takeIdleForCall() {
+		c.Close()
+	}
 }
 
 func (c *connection) close() { c.socket.Close() }

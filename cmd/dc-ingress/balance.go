@@ -27,11 +27,19 @@ var errNoTask = errors.New("no task of the service is ready")
 func (s *server) RoundTrip(r *http.Request) (*http.Response, error) {
 	ctx := r.Context()
 	x := ctx.Value(exchangeKey{}).(*exchange)
+	if x.isCall {
+		return s.roundTripCall(x, r)
+	}
 	safe := r.Body == nil &&
 		(r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodOptions)
 	for sends := 1; ; sends++ {
 		// A repetition gets a new connection, since the task may be closing all its idle ones.
-		c, err := s.connect(ctx, x, func(idle *connection) bool { return sends == 1 && (safe || idle.staysOpen()) })
+		usable := func(idle *connection) bool { return sends == 1 && (safe || idle.staysOpen()) }
+		var c *connection
+		err := s.findTask(ctx, x, func(b *backend) (err error) {
+			c, err = b.connect(ctx, s.client.Load(), usable)
+			return err
+		})
 		if err != nil {
 			return nil, err
 		}
@@ -56,23 +64,17 @@ func (s *server) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 }
 
-// connect returns a connection to one of the route's tasks, by the latest table.
-func (s *server) connect(ctx context.Context, x *exchange, usable func(idle *connection) bool) (*connection, error) {
+// findTask tries the route's tasks, by the latest table, until connect succeeds.
+func (s *server) findTask(ctx context.Context, x *exchange, connect func(*backend) error) error {
 	deadline := time.Now().Add(findTimeout)
 	for last := errNoTask; ; {
 		t := s.table.Load()
 		if r := t.hosts[x.host].match(x.path); r != nil && r.path == x.route.path && len(r.backends) > 0 {
 			b := r.pick()
 			x.route, x.task = r, b.address
-			if c := b.takeIdle(); c != nil {
-				if usable(c) {
-					return c, nil
-				}
-				c.stream.Close() // the task may serve only one connection at a time
-			}
-			c, err := b.dial(ctx, s.client.Load())
+			err := connect(b)
 			if err == nil || ctx.Err() != nil {
-				return c, err
+				return err
 			}
 			b.avoid()
 			r.retries.Add(1)
@@ -83,13 +85,13 @@ func (s *server) connect(ctx context.Context, x *exchange, usable func(idle *con
 			}
 		}
 		if time.Now().After(deadline) {
-			return nil, last
+			return last
 		}
 		select {
 		case <-t.replaced:
 		case <-time.After(retryPause):
 		case <-ctx.Done():
-			return nil, ctx.Err()
+			return ctx.Err()
 		}
 	}
 }

@@ -36,6 +36,8 @@ type exchange struct {
 	body       *requestBody // nil if the request has none
 	upload     *upload      // nil until a task is sent that
 	declined   bool         // the task has answered and closed its connection without the rest
+	isCall     bool         // of gRPC
+	messages   *messages    // the body of a call, once a task is sent that in HTTP/2
 	status     int
 	announced  int64 // the length of the task's response, if that is known
 	bytes      int64
@@ -46,7 +48,7 @@ type exchangeKey struct{}
 
 func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	began, recent := time.Now(), s.recent.Load()
-	x := &exchange{ResponseWriter: w, request: r, host: hostName(r.Host)}
+	x := &exchange{ResponseWriter: w, request: r, host: hostName(r.Host), isCall: isCall(r)}
 	recent.Add(1)
 	requests := s.requests.Add(1)
 	defer func() { // also when the proxy aborts a response that was cut short
@@ -54,10 +56,14 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		s.requests.Add(-1)
 		s.record(x, began)
 	}()
-	if s.draining.Load() && r.Header.Get("Upgrade") == "" {
+	// A client of gRPC repeats a call only once after a GOAWAY, so it gets none until this server accepts no more.
+	if s.draining.Load() && r.Header.Get("Upgrade") == "" && !x.isCall {
 		w.Header().Set("Connection", "close")
 	}
-	if r.ContentLength != 0 {
+	if x.isCall {
+		w.Header()["Date"], w.Header()["Content-Length"] = nil, nil // the client would take them for metadata
+		defer x.endCall()
+	} else if r.ContentLength != 0 {
 		x.body = newRequestBody(w, r.Body, s.bodyTimeout)
 		defer x.endBody()
 	}
@@ -66,17 +72,19 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	x.path, plain = cleanPath(r.URL.Path)
 	switch x.route = h.match(x.path); {
 	case !plain || r.Method == http.MethodConnect:
-		http.Error(x, "the ingress takes only paths without . and ..", http.StatusBadRequest)
+		x.refuse(http.StatusBadRequest, "the ingress takes only paths without . and ..")
 	case !httpguts.ValidHeaderFieldName(r.Method) || !httpguts.ValidHostHeader(r.Host): // HTTP/2 lets them through
-		http.Error(x, "the method or the host is malformed", http.StatusBadRequest)
+		x.refuse(http.StatusBadRequest, "the method or the host is malformed")
 	case s.answerChallenge(x, h):
 	case x.route == nil:
-		http.Error(x, "the ingress has no route for this host and path", http.StatusNotFound)
+		x.refuse(http.StatusNotFound, "the ingress has no route for this host and path")
+	case h.source != "" && r.TLS == nil && x.isCall:
+		x.refuse(http.StatusPermanentRedirect, "this host needs TLS, at port "+strconv.Itoa(s.tlsPort))
 	case h.source != "" && r.TLS == nil:
 		target := "https://" + strings.TrimSuffix(x.host+":"+strconv.Itoa(s.tlsPort), ":443")
 		http.Redirect(x, r, target+requestTarget(r.URL), http.StatusPermanentRedirect)
 	case requests > MaxRequests:
-		http.Error(x, "the ingress has too many requests (MaxRequests)", http.StatusServiceUnavailable)
+		x.refuse(http.StatusServiceUnavailable, "the ingress has too many requests (MaxRequests)")
 	default:
 		w.Header()["Content-Type"] = nil // or one would be guessed where the task sends none
 		s.proxy.ServeHTTP(x, r.WithContext(context.WithValue(r.Context(), exchangeKey{}, x)))
@@ -158,13 +166,13 @@ func (x *exchange) fail(r *http.Request, err error) {
 	case r.Context().Err() != nil:
 		x.WriteHeader(statusClientGone)
 	case errors.Is(err, errRequestBody):
-		http.Error(x, errRequestBody.Error(), http.StatusBadRequest)
+		x.refuse(http.StatusBadRequest, errRequestBody.Error())
 	case errors.Is(err, errNoTask):
-		http.Error(x, errNoTask.Error(), http.StatusServiceUnavailable)
+		x.refuse(http.StatusServiceUnavailable, errNoTask.Error())
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		http.Error(x, "the service has not answered in time", http.StatusGatewayTimeout)
+		x.refuse(http.StatusGatewayTimeout, "the service has not answered in time")
 	default:
-		http.Error(x, "the service has not answered", http.StatusBadGateway)
+		x.refuse(http.StatusBadGateway, "the service has not answered")
 	}
 }
 

@@ -44,16 +44,23 @@ func (s *server) record(x *exchange, began time.Time) {
 	if x.route != nil {
 		c, job = x.route.counters, x.route.job
 	}
+	code, status := 0, x.status
+	if x.isCall {
+		code, status = x.outcome()
+	}
 	bucket, _ := slices.BinarySearch(bounds[:], took)
-	c.classes[min(x.status/100, len(c.classes)-1)].Add(1)
+	c.classes[min(status/100, len(c.classes)-1)].Add(1)
 	c.durations[bucket].Add(1)
 	c.nanoseconds.Add(int64(took))
 	c.bytes.Add(x.bytes)
 	s.log.add(func(line []byte) []byte {
 		r := x.request
 		line = fmt.Appendf(line, "client=%s proto=%s method=%.32q host=%.256q path=%.512q status=%d "+
-			"bytes=%d took=%.4fs job=%s task=%s", r.RemoteAddr, r.Proto, r.Method, x.host, r.URL.Path, x.status,
+			"bytes=%d took=%.4fs job=%s task=%s", r.RemoteAddr, r.Proto, r.Method, x.host, r.URL.Path, status,
 			x.bytes, took.Seconds(), job, cmp.Or(x.task, "-"))
+		if x.isCall {
+			line = fmt.Appendf(line, " grpc=%d", code)
+		}
 		if x.err != nil {
 			line = fmt.Appendf(line, " err=%.256q", x.err.Error())
 		}

@@ -41,6 +41,10 @@ const (
 	drainTimeout, lastTimeout = 20 * time.Second, 10 * time.Second
 	longRequest               = 500 * time.Millisecond
 
+	// A client's connection of HTTP/2 has up to maxStreams requests. The window of each is 1 MiB. With the default for
+	// the connection, which is the same, one body that its task does not read would stop all others.
+	maxStreams, connectionWindowBytes = 250, 16 << 20
+
 	// The job's limit is 1 GiB. The heap is small, so collecting less often costs little.
 	memoryLimit, gcPercent = 800 << 20, 400
 )
@@ -107,6 +111,9 @@ func (s *server) run(ctx context.Context, fail context.CancelCauseFunc, listener
 	web := &http.Server{
 		Handler: s, Protocols: &protocols, ErrorLog: log.New(s.log, "", 0), MaxHeaderBytes: MaxHeaderBytes,
 		ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout,
+		HTTP2: &http.HTTP2Config{
+			MaxConcurrentStreams: maxStreams, MaxReceiveBufferPerConnection: connectionWindowBytes,
+		},
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
 			return context.WithValue(ctx, socketKey{}, c)
 		},
