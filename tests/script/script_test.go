@@ -107,6 +107,7 @@ var builders = map[string][]string{
 	"dc-ingress":   {"go", "build", "-ldflags=-s -w", "-o", "FILE", "../../cmd/dc-ingress"},
 	"dc-ssh":       {"go", "build", "-ldflags=-s -w", "-o", "FILE", "../../cmd/dc-ssh"},
 	"testregistry": {"go", "build", "-ldflags=-s -w", "-o", "FILE", "../internal/registry/testregistry"},
+	"grpcecho":     {"go", "build", "-ldflags=-s -w", "-o", "FILE", "../internal/grpcecho"},
 }
 
 func (r *scriptRun) need(ts *testscript.TestScript, neg bool, args []string) {
