@@ -16,6 +16,7 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sync/singleflight"
 	"golang.org/x/sys/unix"
 
 	"missingos/scheduler/driver/proxy"
@@ -54,7 +55,8 @@ type backend struct {
 	backendKey
 	avoidUntil atomic.Pointer[time.Time]
 	keepsIdle  atomic.Bool               // see provenIdle
-	http1Until atomic.Pointer[time.Time] // the task has answered the preface of HTTP/2 with something else
+	http1Until atomic.Pointer[time.Time] // set while the task gets calls in HTTP/1.1; it is then probed again
+	probes     singleflight.Group
 
 	mu           sync.Mutex
 	idle         []*connection // the one that was used last is last

@@ -66,7 +66,7 @@ func (s *server) roundTripCall(x *exchange, r *http.Request) (*http.Response, er
 		if x.messages == nil {
 			x.messages = readMessages(x.request.Body)
 		}
-		response, untouched, err := h2.roundTrip(x, r)
+		response, untouched, err := h2.roundTrip(x, r, max(s.bodyTimeout, x.route.timeout))
 		if !untouched || sends == maxSends || r.Context().Err() != nil || !x.messages.canReplay() {
 			return response, err
 		}
@@ -76,31 +76,41 @@ func (s *server) roundTripCall(x *exchange, r *http.Request) (*http.Response, er
 
 // roundTrip takes over the connection. With an error, untouched tells that the task has not begun the call
 // (RFC 9113, 8.7).
-func (c *callConnection) roundTrip(x *exchange, r *http.Request) (_ *http.Response, untouched bool, _ error) {
+func (c *callConnection) roundTrip(
+	x *exchange, r *http.Request, unreadFor time.Duration,
+) (_ *http.Response, untouched bool, _ error) {
 	// The context of r would have ReverseProxy pass on interim responses.
-	ctx, cancel := context.WithCancelCause(x.request.Context())
+	ctx, cancel := context.WithCancel(x.request.Context())
+	// After the header of the response, net/http does not watch ctx while it waits for the task's window.
+	unwatch := context.AfterFunc(ctx, func() { c.Close() })
 	var sent, decided atomic.Bool
 	timeout := x.route.timeout
 	timer := time.AfterFunc(timeout, func() {
 		if !decided.Swap(true) {
-			cancel(os.ErrDeadlineExceeded)
+			cancel()
 		}
 	})
 	timer.Stop() // until the end of the request
+	unread := time.AfterFunc(unreadFor, func() {
+		decided.Store(true)
+		cancel()
+	})
 	release := func(reusable bool) {
 		timer.Stop()
-		cancel(nil)
-		c.release(reusable)
+		unread.Stop()
+		c.release(unwatch() && reusable)
+		cancel()
 	}
 	out := r.Clone(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
 		WroteHeaders: func() { sent.Store(true) },
 		WroteRequest: func(httptrace.WroteRequestInfo) {
-			if !decided.Load() {
+			if unread.Stop(); !decided.Load() {
 				timer.Reset(timeout)
 			}
 		},
 	}))
-	out.URL.Scheme, out.URL.Host, out.Body, out.Trailer = "http", c.backend.address, x.messages.fromStart(), nil
+	out.URL.Scheme, out.URL.Host, out.Trailer = "http", c.backend.address, nil
+	out.Body = timedBody{x.messages.fromStart(), unread, unreadFor}
 	response, err := c.RoundTrip(out)
 	if decided.Swap(true) {
 		err = os.ErrDeadlineExceeded
@@ -116,6 +126,19 @@ func (c *callConnection) roundTrip(x *exchange, r *http.Request) (_ *http.Respon
 	x.announced = response.ContentLength
 	response.Body = &callResponse{ReadCloser: response.Body, x: x, response: response, release: release}
 	return response, false, nil
+}
+
+// A timedBody runs a timer between reads, while the task has not taken what was read.
+type timedBody struct {
+	io.ReadCloser
+	timer *time.Timer
+	limit time.Duration
+}
+
+func (b timedBody) Read(p []byte) (int, error) {
+	b.timer.Stop()
+	defer b.timer.Reset(b.limit)
+	return b.ReadCloser.Read(p)
 }
 
 // A callResponse ends with a status also if the task fails. A reset would be INTERNAL, on which no client reconnects.

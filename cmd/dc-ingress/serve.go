@@ -42,8 +42,9 @@ const (
 	longRequest               = 500 * time.Millisecond
 
 	// A client's connection of HTTP/2 has up to maxStreams requests. The window of each is 1 MiB. With the default for
-	// the connection, which is the same, one body that its task does not read would stop all others.
-	maxStreams, connectionWindowBytes = 250, 16 << 20
+	// the connection, which is the same, one body that its task does not read would stop all others. Each
+	// connection can fill its window, so a larger one would let fewer clients use up the job's memory.
+	maxStreams, connectionWindowBytes = 250, 2 << 20
 
 	// The job's limit is 1 GiB. The heap is small, so collecting less often costs little.
 	memoryLimit, gcPercent = 800 << 20, 400
