@@ -35,7 +35,8 @@ var kinds = map[string]string{
 	"stream": `data{,/NAME}/.dc/watch data/NAME/.dc/stat lock{,/NAME}/.dc/events {log,topics/NAME}/tail svc/_wait/NAME
 		jobs/NAME/{events,results,wait} jobs/NAME/tasks/*/{env,stack,wait}`,
 	"queue": `topics/NAME/groups/g/{next,take,.dc/consume}`,
-	"clone": `auth/{check,login,seal} jobs/{new,plan,NAME/spec} jobs/NAME/tasks/*/{exec,session} trace/{live,.dc/slow}
+	"clone": `auth/{check,login,s3-audit,seal} jobs/{new,plan,NAME/spec} jobs/NAME/tasks/*/{exec,session}
+		trace/{live,.dc/slow}
 		{jobs/.dc,log/.dc,proc/.dc,metrics}/query kv/NAME/.dc/{scan,search,watch} lock{,/NAME}/.dc/watch
 		topics/NAME/.dc/{fetch,produce}`,
 	"txn": `{lock,kv/NAME}/.dc/txn`,

@@ -63,6 +63,7 @@ var controlFiles = []controlFile{
 	{"auth/protocols/kafka/keys", rootOnly, nobody, ""},
 	{"auth/protocols/kafka/status", everybody, nobody, ""},
 	{"auth/protocols/kafka/status.json", everybody, nobody, ""},
+	{"auth/s3-audit", rootOnly, rootOnly, `{"act":"test","result":"ok"}`},
 	{"auth/seal", rootOnly, rootOnly, "seal YQ=="},
 	{"auth/secrets/.dc/status", everybody, nobody, ""},
 	{"auth/sessions", everybody, nobody, ""}, // a caller's own

@@ -32,6 +32,7 @@ func (b *set) authTree() tree.Tree {
 		service := authclient.New(env.Client)
 		service.Formats = env.Gates()
 		seal := authfs.Seal(service.Seal)
+		s3Audit := s3AuditFile(env.Audit, env.Gates())
 		var trees map[string]synth.Dir
 		dir := authfs.New(authfs.Config{
 			Service: service, Cache: env.Auth, Provider: env.Auth.Provider, DeviceFlows: service,
@@ -58,9 +59,10 @@ func (b *set) authTree() tree.Tree {
 				return statSynthetic(ctx, trees[names[0]], names[1:])
 			},
 			Children: map[string]func() synth.Node{
-				"audit":   b.auditFile,
-				"seal":    func() synth.Node { return seal },
-				"secrets": func() synth.Node { return authfs.Secrets(service) },
+				"audit":    b.auditFile,
+				"s3-audit": func() synth.Node { return s3Audit },
+				"seal":     func() synth.Node { return seal },
+				"secrets":  func() synth.Node { return authfs.Secrets(service) },
 			},
 		})
 		return tree.Parts{

@@ -1,0 +1,140 @@
+package s3state
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strconv"
+	"syscall"
+	"time"
+)
+
+const (
+	// AuditFile is the file below the mount through which changes of public access reach the audit.
+	AuditFile = "auth/s3-audit"
+
+	publicDir     = "public"
+	forbiddenFile = "public-forbidden"
+)
+
+// A Publication is the bucket policy that an owner has set. It is not stored with the bucket, where everybody who may
+// write there could forge it, and where copies and backups of the bucket would take it along.
+type Publication struct {
+	Bucket string    `json:"bucket"`
+	Inode  uint64    `json:"inode"` // of the bucket's directory
+	User   string    `json:"user"`
+	UID    int       `json:"uid"`
+	UserID uint64    `json:"user_id"`
+	Set    time.Time `json:"set"`
+	Grants string    `json:"grants"` // a summary for people
+	Policy string    `json:"policy"` // as it was sent
+}
+
+// IsOf tells whether this user has set the policy, and not an earlier one with its name or uid.
+func (p Publication) IsOf(u User) bool { return p.User == u.Name && p.UID == u.UID && p.UserID == u.ID }
+
+// publicationName has the inode, so that a late request for a removed bucket cannot touch the policy of its successor.
+func publicationName(bucket string, inode uint64) string {
+	return bucket + "@" + strconv.FormatUint(inode, 10)
+}
+
+// Publish stores a policy durably, in place of the bucket's previous one.
+func (s State) Publish(p Publication) error {
+	text, err := json.Marshal(p)
+	if err := cmp.Or(err, s.dir().Create(publicDir)); err != nil {
+		return err
+	}
+	return s.dir().Write(s.Path(publicDir, publicationName(p.Bucket, p.Inode)), append(text, '\n'), 0o600, os.Rename)
+}
+
+// Unpublish removes a policy durably. The error is fs.ErrNotExist if there is none.
+func (s State) Unpublish(bucket string, inode uint64) error {
+	return removeDurably(s.Path(publicDir, publicationName(bucket, inode)))
+}
+
+// Publication reads the policy of a directory with a valid bucket name. The error is fs.ErrNotExist if it has none.
+func (s State) Publication(bucket string, inode uint64) (Publication, error) {
+	return s.publication(publicationName(bucket, inode))
+}
+
+func (s State) publication(name string) (p Publication, _ error) {
+	text, err := s.dir().Read(publicDir, name)
+	if err == nil && (json.Unmarshal(text, &p) != nil || publicationName(p.Bucket, p.Inode) != name) {
+		err = fmt.Errorf("%s is damaged; remove it", s.Path(publicDir, name))
+	}
+	return p, err
+}
+
+// Publications lists the stored policies, also those whose buckets are gone.
+func (s State) Publications() (all []Publication, _ error) {
+	entries, err := os.ReadDir(s.Path(publicDir))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	for _, e := range entries {
+		if p, err := s.publication(e.Name()); err == nil {
+			all = append(all, p)
+		} else if !errors.Is(err, fs.ErrNotExist) {
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
+// PublicForbidden tells whether an administrator has forbidden public access.
+func (s State) PublicForbidden() (bool, error) {
+	_, err := os.Lstat(s.Path(forbiddenFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	return true, err
+}
+
+// ForbidPublic forbids public access, or allows it again. The policies stay.
+func (s State) ForbidPublic(forbid bool) error {
+	if forbid {
+		return s.dir().Write(s.Path(forbiddenFile), nil, 0o600, os.Rename)
+	}
+	if err := removeDurably(s.Path(forbiddenFile)); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+func removeDurably(path string) error {
+	dir, err := os.Open(filepath.Dir(path))
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	return cmp.Or(os.Remove(path), dir.Sync())
+}
+
+// Audit adds a line about a bucket, or with "" about all, to the cluster's audit. The result "started" announces a new
+// policy, and fails with errors.ErrUnsupported until the cluster's upgrade is finalized.
+func (s State) Audit(act, bucket, result string) error {
+	path := filepath.Join(s.Mount, AuditFile)
+	const flags = syscall.O_RDWR | syscall.O_APPEND | syscall.O_CLOEXEC
+	fd, err := syscall.Open(path, flags, 0) // os.OpenFile would poll the file
+	for err == syscall.EINTR {
+		fd, err = syscall.Open(path, flags, 0)
+	}
+	if err == syscall.ENOENT { // the daemon is one of release 0.14
+		err = errors.ErrUnsupported
+	}
+	if err != nil {
+		return &fs.PathError{Op: "open", Path: path, Err: err}
+	}
+	f := os.NewFile(uintptr(fd), path)
+	defer f.Close()
+	if err := json.NewEncoder(f).Encode(map[string]string{"act": act, "bucket": bucket, "result": result}); err != nil {
+		return err
+	}
+	_, err = io.ReadAll(f) // the first read commits the request
+	return err
+}
