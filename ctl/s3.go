@@ -58,6 +58,7 @@ func s3Commands() []*Command {
 			Long: "With plain tools: cat /dc/" + s3state.PublicAuthority, Example: "dcctl s3 ca > ca.pem",
 			Run: s3Run(0, printS3Authority),
 		},
+		s3PublicCommand(),
 	}, s3KeyCommands()...)
 }
 

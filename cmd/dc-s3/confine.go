@@ -25,5 +25,6 @@ func confine(mount string) error {
 		landlock.RWDirs(filepath.Join(mount, "data")).WithRefer(),
 		landlock.RODirs(filepath.Join(mount, "auth/users")),
 		landlock.RWFiles(filepath.Join(mount, s3state.SealFile)).IgnoreIfMissing(),
+		landlock.RWFiles(filepath.Join(mount, s3state.AuditFile)).IgnoreIfMissing(),
 	)
 }

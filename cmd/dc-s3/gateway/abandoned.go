@@ -20,11 +20,14 @@ const (
 	sweepEvery     = time.Hour
 )
 
-// sweepUploads removes abandoned uploads until ctx ends. Every node does, and two may remove the same.
+// sweepUploads removes abandoned uploads and policies until ctx ends. Every node does, and two may remove the same.
 func (s *store) sweepUploads(ctx context.Context) {
 	for {
 		if err := s.removeAbandoned(); err != nil {
 			s.log.Warn("cannot remove abandoned uploads", "err", err)
+		}
+		if err := s.sweepPolicies(); err != nil {
+			s.log.Warn("cannot remove the policies of former buckets", "err", err)
 		}
 		if !retry.Sleep(ctx, retry.Around(sweepEvery)) {
 			return

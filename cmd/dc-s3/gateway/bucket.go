@@ -75,7 +75,7 @@ func (s *store) ListBuckets(
 func (s *store) HeadBucket(ctx context.Context, in *s3.HeadBucketInput) (*s3.HeadBucketOutput, error) {
 	return &s3.HeadBucketOutput{}, s.serve(ctx, *in.Bucket, func(r *request) error {
 		_, err := r.bucket.stat(".")
-		return err
+		return cmp.Or(r.checkGranted(""), err)
 	})
 }
 
@@ -123,6 +123,10 @@ func (s *store) DeleteBucket(ctx context.Context, bucket string) error {
 			return err
 		}
 		defer root.Close()
+		st, err := r.bucket.stat("")
+		if err != nil {
+			return err
+		}
 		// The first attempt shows that the user may remove it, before anything in it is touched.
 		if err = unix.Unlinkat(root.fd(), bucket, unix.AT_REMOVEDIR); err == unix.ENOTEMPTY {
 			if err = removeEmpty(root, bucket, true); err == nil {
@@ -136,6 +140,9 @@ func (s *store) DeleteBucket(ctx context.Context, bucket string) error {
 		}
 		_ = r.asServer(func() error { // see dropIndex
 			r.removeOverflow("")
+			if r.store.state.Unpublish(bucket, st.Ino) == nil { // or else sweepPolicies removes it
+				r.auditOutcome("delete-bucket with its policy", nil)
+			}
 			return os.RemoveAll(r.indexPath(""))
 		})
 		return r.syncDir(root)

@@ -76,6 +76,9 @@ func (s *store) GetBucketAcl(ctx context.Context, in *s3.GetBucketAclInput) ([]b
 	if http.UserValue(string(utils.ContextKeyAccount)) != nil {
 		adoptQueryOptions(&http.Request)
 	}
+	if signerOf(http) != "" && operationOf(http).name == "PutBucketPolicy" {
+		setPolicyAside(http, *in.Bucket)
+	}
 	if operationOf(http).target == onObject && http.Request.Header.Peek("X-Amz-Expected-Bucket-Owner") == nil {
 		return nil, nil
 	}
@@ -100,17 +103,11 @@ func checkPrivate(text []byte) error {
 	return err
 }
 
-// The remaining calls describe what every bucket is like: it has no ACLs, policy, versions or object locks.
+// The remaining calls describe what every bucket is like: it has no ACLs, versions or object locks.
 
 func (*store) GetBucketOwnershipControls(context.Context, string) (types.ObjectOwnership, error) {
 	return types.ObjectOwnershipBucketOwnerEnforced, nil
 }
-
-func (*store) GetBucketPolicy(context.Context, string) ([]byte, error) {
-	return nil, s3err.GetAPIError(s3err.ErrNoSuchBucketPolicy)
-}
-
-func (*store) PutBucketPolicy(context.Context, string, []byte) error { return errNoGrants }
 
 func (*store) GetBucketVersioning(context.Context, string) (s3response.GetBucketVersioningOutput, error) {
 	return s3response.GetBucketVersioningOutput{}, nil

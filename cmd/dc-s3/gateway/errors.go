@@ -3,6 +3,7 @@ package gateway
 import (
 	"errors"
 	"net/http"
+	"time"
 
 	"github.com/versity/versitygw/auth"
 	"github.com/versity/versitygw/s3err"
@@ -15,8 +16,8 @@ var (
 	errNoSuchUpload = s3err.GetAPIError(s3err.ErrNoSuchUpload)
 	errCondition    = s3err.GetAPIError(s3err.ErrPreconditionFailed)
 	errNoLocks      = s3err.GetAPIError(s3err.ErrMissingObjectLockConfiguration)
-	errNoGrants     = notImplemented("ACLs and bucket policies are not supported. " +
-		"Use chmod, setfacl or /dc/auth/policy.")
+	errNoGrants     = notImplemented("ACLs are not supported. " +
+		"Use chmod, setfacl or /dc/auth/policy, and a bucket policy for public reads.")
 	errBadKey = apiError(http.StatusBadRequest, "InvalidArgument",
 		`A key is a path. No part of it may be empty, ".", ".." or ".dc", or begin with ".dc-s3.".`)
 	errSymlink = apiError(http.StatusForbidden, "AccessDenied",
@@ -68,6 +69,9 @@ func (r *request) translate(err error) error {
 		return s3err.GetAPIError(s3err.ErrObjectParentIsFile)
 	case unix.EISDIR:
 		return s3err.GetAPIError(s3err.ErrExistingObjectIsDirectory)
+	}
+	if now := time.Now().Unix(); r.isPublic && r.store.publicFailure.Swap(now) == now {
+		return errUnavailable // strangers get one line a second
 	}
 	r.store.log.Warn("request failed", "method", r.http.Method(), "path", r.http.Path(), "err", err)
 	return errUnavailable

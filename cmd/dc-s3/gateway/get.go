@@ -19,7 +19,7 @@ import (
 
 func (s *store) GetObject(ctx context.Context, in *s3.GetObjectInput) (*s3.GetObjectOutput, error) {
 	return answer(ctx, s, *in.Bucket, func(r *request) (*s3.GetObjectOutput, error) {
-		if err := checkVersion(in.VersionId); err != nil {
+		if err := cmp.Or(r.checkGranted(*in.Key), checkVersion(in.VersionId)); err != nil {
 			return nil, err
 		}
 		o, err := r.openObject(r.bucket, *in.Key)

@@ -39,6 +39,7 @@ func newRig(t *testing.T) *rig {
 		user.UID = 70001
 	}
 	r.write("../../../auth/users/ada/status.json", fmt.Sprintf(`{"uid":%d,"gid":%[1]d,"state":"enabled"}`, user.UID))
+	r.write("../../../"+s3state.AuditFile, "")
 	r.must(os.Mkdir(r.state.Mount+"/data", 0o755))
 	r.must(r.state.Create())
 	r.must(r.state.CreateAuthority())

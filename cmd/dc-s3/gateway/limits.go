@@ -12,6 +12,7 @@ const (
 	maxKeyBytes      = 1024
 	maxPutBytes      = 5 << 30
 	maxDocumentBytes = 4 << 20  // of a request's XML
+	maxPolicyBytes   = 20 << 10 // as on S3
 	maxPartChecksums = 400      // more might not fit into an attribute
 	hashedBytes      = 32 << 20 // by default, no request waits for the MD5 of a larger file
 	maxVerifications = 256      // large objects that are being hashed in the background, or wait for that
@@ -25,5 +26,6 @@ const (
 	progressEvery = 2 * time.Second  // the longest silence in a slow reply; pyarrow gives up after 3 s
 	keyLifetime   = time.Second      // of a key and its user in memory
 
-	createFileLifetime = time.Second // for which an open .dc/create is used
+	createFileLifetime = time.Second      // for which an open .dc/create is used
+	publicReportEvery  = 10 * time.Minute // the log has at most one line in this time for each public bucket
 )

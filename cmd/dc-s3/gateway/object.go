@@ -110,7 +110,9 @@ func (r *request) openStored(dir file, key string) (_ *object, err error) {
 	} else if err != nil {
 		return nil, err
 	}
-	if o.st, err = o.stat(""); err == nil {
+	if o.st, err = o.stat(""); err == nil && r.isPublic && mayBePlanted(o.st) {
+		err = unix.EPERM
+	} else if err == nil {
 		o.record, err = parseJSON[record](r.store.records.read(o.file, o.st))
 		o.restore()
 	}

@@ -69,6 +69,7 @@ var operations = []operation{
 		"x-amz-object-ownership x-amz-bucket-object-lock-enabled x-amz-storage-class"},
 	{"HeadBucket", "HEAD", onBucket, "", "", ""},
 	{"DeleteBucketTagging", "DELETE", onBucket, "tagging", "", ""},
+	{"DeleteBucketPolicy", "DELETE", onBucket, "policy", "", ""},
 	{"DeleteBucketCors", "DELETE", onBucket, "cors", "", ""},
 	{"DeleteBucket", "DELETE", onBucket, "", "", ""},
 	{"GetBucketLocation", "GET", onBucket, "location", "", ""},

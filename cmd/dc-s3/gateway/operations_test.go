@@ -64,7 +64,9 @@ func (r *rig) contents() string {
 		}
 		return all.WriteByte('\n')
 	}))
-	return all.String()
+	policies, err := r.state.Publications()
+	r.must(err)
+	return all.String() + fmt.Sprintln(policies)
 }
 
 // fill sets a field, and those of its own that the SDK says are required. path is as in the SDK's error.
@@ -111,10 +113,11 @@ func call(ctx context.Context, operation reflect.Value, given map[string]any) er
 func TestEveryOperationOfTheSDKIsServedOrChangesNothing(t *testing.T) {
 	writes := strings.Fields(`AbortMultipartUpload CompleteMultipartUpload CopyObject CreateBucket CreateMultipartUpload
 		DeleteBucket DeleteBucketCors DeleteBucketTagging DeleteObject DeleteObjectTagging DeleteObjects PutBucketCors
-		PutBucketTagging PutObject PutObjectTagging UploadPart UploadPartCopy`)
+		PutBucketTagging PutObject PutObjectTagging UploadPart UploadPartCopy PutBucketPolicy DeleteBucketPolicy`)
 	reads := strings.Fields(`GetBucketAcl GetBucketCors GetBucketLocation GetBucketOwnershipControls GetBucketTagging
 		GetBucketVersioning GetObject GetObjectAttributes GetObjectTagging HeadBucket HeadObject ListBuckets
-		ListMultipartUploads ListObjectVersions ListObjects ListObjectsV2 ListParts`)
+		ListMultipartUploads ListObjectVersions ListObjects ListObjectsV2 ListParts GetBucketPolicy
+		GetBucketPolicyStatus`)
 	tagging := &types.Tagging{TagSet: []types.Tag{{Key: new("new"), Value: new("tag")}}}
 	const cors = "<CORSConfiguration><CORSRule><AllowedMethod>GET</AllowedMethod><AllowedOrigin>*</AllowedOrigin>" +
 		"</CORSRule></CORSConfiguration>"
@@ -127,6 +130,7 @@ func TestEveryOperationOfTheSDKIsServedOrChangesNothing(t *testing.T) {
 		r.want("200", "PUT", "", "")
 		r.want("200", "PUT", "/k", "precious", "X-Amz-Tagging: a=b")
 		r.want("200", "PUT", "/source", "other")
+		r.want("204", "PUT", "?policy", readPolicy("source"))
 		id = r.want("200", "POST", "/k?uploads", "").UploadId
 		r.want("200", "PUT", "/k?partNumber=1&uploadId="+id, "part")
 		r.must(errors.Join(unix.Setxattr(r.path(""), tagsXattr, []byte(`{"a":"b"}`), 0),
@@ -148,7 +152,7 @@ func TestEveryOperationOfTheSDKIsServedOrChangesNothing(t *testing.T) {
 			}
 			given := map[string]any{
 				"Bucket": &bucket, "Key": new("k"), "UploadId": &id, "PartNumber": new(int32(1)), "Tagging": tagging,
-				"CopySource": new("bucket/source"), "Body": strings.NewReader("new"),
+				"CopySource": new("bucket/source"), "Body": strings.NewReader("new"), "Policy": new(readPolicy("*")),
 				"ObjectAttributes": []types.ObjectAttributes{types.ObjectAttributesEtag},
 				"Delete":           &types.Delete{Objects: []types.ObjectIdentifier{{Key: new("k")}}},
 				"MultipartUpload": &types.CompletedMultipartUpload{

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/valyala/fasthttp"
-	"github.com/versity/versitygw/auth"
 	"github.com/versity/versitygw/backend"
 	"github.com/versity/versitygw/s3api/utils"
 	"github.com/versity/versitygw/s3err"
@@ -37,6 +36,10 @@ type store struct {
 	listings listingCache
 	records  recordCache
 	creates  createFiles
+
+	owners        ownerCache
+	publicReads   readCounter
+	publicFailure atomic.Int64 // when a public request last failed, in Unix seconds
 
 	noCreateUntil              atomic.Int64 // in Unix seconds; see createPause
 	replacing                  atomic.Bool  // the last small object had a key that existed
@@ -69,13 +72,25 @@ type request struct {
 	bucketName string
 	isServer   bool     // during asServer
 	made       []string // the directories that it has created, in that order
+	isPublic   bool     // only the bucket's policy allows it
+	grants     grants   // of that policy
 }
 
-// serve runs do as the user who signed the request. Unless bucket is empty, it opens that first.
+// serve runs do as the user who signed the request. Unless bucket is empty, it opens that first. A read that has no
+// signature, or that its user is refused, is left to the bucket's policy.
 func (s *store) serve(ctx context.Context, bucket string, do func(*request) error) error {
-	r := &request{store: s, http: ctx.(*fasthttp.RequestCtx), bucketName: bucket}
-	signer, _ := ctx.Value(string(utils.ContextKeyAccount)).(auth.Account)
-	found, err := s.accounts.find(signer.Access)
+	c := ctx.(*fasthttp.RequestCtx)
+	if signerOf(c) != "" {
+		if err := s.serveSigned(c, bucket, do); !errors.Is(err, errDenied) {
+			return err
+		}
+	}
+	return s.servePublic(c, bucket, do)
+}
+
+func (s *store) serveSigned(c *fasthttp.RequestCtx, bucket string, do func(*request) error) error {
+	r := &request{store: s, http: c, bucketName: bucket}
+	found, err := s.accounts.find(signerOf(c))
 	if err == nil {
 		r.user = found.User
 		err = r.run(do)

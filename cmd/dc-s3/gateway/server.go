@@ -112,6 +112,7 @@ func (s *Server) SweepUploads(ctx context.Context) { s.store.sweepUploads(ctx) }
 // Serve serves until ctx ends, and then lets the running requests finish.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	defer s.store.creates.closeIdle()
+	defer s.store.publicReads.report(s.store.log)
 	l = listener{l, s.tls}
 	ended := make(chan error, 1)
 	go func() { ended <- s.app.Listener(l, fiber.ListenConfig{DisableStartupMessage: true}) }()
@@ -146,6 +147,9 @@ func (s *Server) aroundRequest(c fiber.Ctx) error {
 	defer endProgress(c.RequestCtx())
 	err := c.Next()
 	addPartsCount(c.RequestCtx())
+	if utils.ContextKeyPublicBucket.IsSet(c) {
+		confinePage(c.Response(), bucket != "")
+	}
 	if bucket != "" && c.RequestCtx().IsPost() {
 		correctLocation(c, bucket)
 	}

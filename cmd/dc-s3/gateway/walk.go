@@ -36,6 +36,9 @@ func (p *page) count() int { return len(p.objects) + len(p.prefixes) }
 
 // fill starts at the deepest directory that the prefix names, so the user need not be able to list those above it.
 func (p *page) fill(r *request) error {
+	if err := r.checkGranted(p.prefix); err != nil {
+		return err
+	}
 	p.r, p.began = r, time.Now()
 	path := p.prefix[:strings.LastIndexByte(p.prefix, '/')+1]
 	if _, _, err := splitKey(path); path != "" && err != nil || p.limit == 0 {
@@ -185,7 +188,7 @@ func (p *page) describe(dir file, name string) (out s3response.Object, _ error) 
 	if o.Checksum.Algorithm != "" {
 		out.ChecksumAlgorithm = []types.ChecksumAlgorithm{o.Checksum.Algorithm}
 	}
-	if owner := p.r.owner(o.st.Uid); p.owners {
+	if owner := p.r.owner(o.st.Uid); p.owners && !p.r.isPublic {
 		out.Owner = &types.Owner{ID: &owner.ID, DisplayName: &owner.DisplayName}
 	}
 	return out, nil
