@@ -29,6 +29,8 @@ type composeOptions struct {
 	disks                       *bool // nil if it is not given
 	noDeps, forceRecreate       bool
 	scale                       map[string]int
+	build, noBuild              bool
+	building                    buildFlags
 	before014                   bool // no flag: the cluster's upgrade is not finalized
 
 	oneOff                      *compose.OneOff // of run
@@ -50,13 +52,14 @@ func composeCommands() []*Command {
 	commands := endingWithin(printGrace,
 		composeVerb(composeUp, composeUpFlags, &Command{
 			Verb: "up", Args: "[SERVICE ...]", Short: "start or update the services of a Compose file",
-			Long: "Each service becomes the job PROJECT-SERVICE. The command pulls the images, copies the files " +
-				"that services mount, and submits the jobs that have changed, each when its depends_on is met. " +
-				"Whatever the cluster cannot do is refused before anything starts. Without -d or --wait it then " +
-				"follows the output, and Ctrl-C stops the services. See dc-compose(7).",
+			Long: "Each service becomes the job PROJECT-SERVICE. The command pulls or builds the images, copies " +
+				"the files that services mount, and submits the jobs that have changed, each when its depends_on is " +
+				"met. Whatever the cluster cannot do is refused before anything starts. Without -d or --wait it " +
+				"then follows the output, and Ctrl-C stops the services. See dc-compose(7).",
 			Example: "dcctl compose up -d\ndcctl compose -f shop/compose.yaml -p staging up --wait",
 			Exits:   ", 3 a service has failed, or is not ready in time",
 		}),
+		composeBuildCommand(),
 		composeVerb(composeDown, func(fs *flag.FlagSet, o *composeOptions) {
 			fs.BoolVar(&o.volumes, "v", false, "also delete the project's named and anonymous volumes, with their data")
 			fs.BoolVar(&o.volumes, "volumes", false, "the same as -v")
@@ -101,7 +104,7 @@ func composeCommands() []*Command {
 		composeCopyCommand(),
 	)
 	commands = append(commands, endingWithin(printGrace, composeControlCommands()...)...)
-	return append(commands, composeRunCommand()) // it waits for the user's command
+	return endingAfterBuilds(append(commands, composeRunCommand())) // it waits for the user's command
 }
 
 func composeSessionFlags(fs *flag.FlagSet, o *composeOptions) {

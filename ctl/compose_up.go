@@ -65,6 +65,8 @@ func composeDeployFlags(fs *flag.FlagSet, o *composeOptions) {
 	fs.BoolVar(&o.noDeps, "no-deps", false, "do not start, update or wait for the services that these depend on")
 	fs.BoolVar(&o.removeOrphans, "remove-orphans", false, "remove the jobs of services that have left the file")
 	fs.StringVar(&o.pull, "pull", "", "pull images `always`, if missing, or never, whatever pull_policy says")
+	fs.BoolVar(&o.build, "build", false, "build the images first, also those that exist")
+	fs.BoolVar(&o.noBuild, "no-build", false, "build no image, not even a missing one")
 	fs.BoolVar(&o.plainHTTP, "plain-http", false, "speak to registries without TLS")
 	fs.BoolVar(&o.trustFiles, "trust-files", false, "copy changed files even if they may be outdated")
 	fs.BoolFunc("disks", "make new named volumes disks; the project remembers it until --disks=false",
@@ -81,6 +83,9 @@ func (c composeCall) translateForCluster(
 ) (p *composeProject, app *compose.App, services []*compose.Service, err error) {
 	if _, known := pullPolicies[cmp.Or(c.pull, "missing")]; !known {
 		return nil, nil, nil, usagef("--pull takes always, missing or never")
+	}
+	if c.build && c.noBuild {
+		return nil, nil, nil, usagef("--build and --no-build exclude each other")
 	}
 	c.before014 = c.isBefore014(ctx)
 	if app, services, err = c.translate(ctx); err == nil {
@@ -134,7 +139,7 @@ func (c composeCall) deploy(
 	return c.rollAndPrint(ctx, p, steps)
 }
 
-// prepare pulls the images, and writes the files and secrets. It checks all that it can before it changes anything that
+// prepare gets the images, and writes the files and secrets. It checks all that it can before it changes anything that
 // a running task uses.
 func (c composeCall) prepare(
 	ctx context.Context, p *composeProject, app *compose.App, services []*compose.Service,
@@ -195,7 +200,10 @@ func (p *composeProject) checkNames(services []*compose.Service) error {
 
 func (c composeCall) pullImages(ctx context.Context, services []*compose.Service) error {
 	var refusals compose.Refusals
-	pulled := map[string]pulledImage{}
+	pulled, err := c.buildImages(ctx, services)
+	if err != nil {
+		return err
+	}
 	for _, s := range services {
 		if s.Replicas == 0 || strings.HasPrefix(s.Image, "/") {
 			continue
@@ -203,7 +211,7 @@ func (c composeCall) pullImages(ctx context.Context, services []*compose.Service
 		image, known := pulled[s.Image]
 		if !known {
 			var err error
-			o := pullOptions{PlainHTTP: c.plainHTTP, Policy: pullPolicies[cmp.Or(c.pull, s.PullPolicy)]}
+			o := pullOptions{PlainHTTP: c.plainHTTP, Policy: c.pullPolicy(s)}
 			image, err = pullImage(ctx, c.Env, s.Image, o)
 			if ctx.Err() != nil {
 				return ctx.Err()
@@ -217,6 +225,13 @@ func (c composeCall) pullImages(ctx context.Context, services []*compose.Service
 		c.warn(s.UseImage(image.Ref, image.Config.Volumes)...)
 	}
 	return refusals.OrNil()
+}
+
+func (c composeCall) pullPolicy(s *compose.Service) pull.Policy {
+	if policy, known := pullPolicies[cmp.Or(c.pull, s.PullPolicy)]; known {
+		return policy
+	}
+	return pull.Never // it is build
 }
 
 // checkSpecs has the cluster check the specs, and returns them by service.

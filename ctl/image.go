@@ -42,6 +42,7 @@ func imageCommands() []*Command {
 			},
 			Run: runImagePull,
 		},
+		imageBuildCommand(),
 		{
 			Noun: "image", Verb: "ls", Short: "list your images and the jobs that use them",
 			Long: "An image without a tag was pulled by its digest, or its tag has gone to a newer one. The size is " +
@@ -58,9 +59,12 @@ func imageCommands() []*Command {
 		},
 		{
 			Noun: "image", Verb: "prune", Short: "remove all your images that no job uses",
-			Long:    "Also removes what interrupted pulls have left. It waits for your pulls that are running.",
-			Example: "dcctl image prune",
-			Run:     pruneImages,
+			Long:    "Also removes what interrupted pulls and builds have left. It waits for those that are running.",
+			Example: "dcctl image prune\ndcctl image prune --build-cache",
+			Flags: func(fs *flag.FlagSet) any {
+				return fs.Bool("build-cache", false, "remove the cache of your builds, and no image")
+			},
+			Run: pruneImages,
 		},
 	}
 }
@@ -211,9 +215,16 @@ func removeImages(ctx context.Context, env *Env, _ any, args []string) error {
 	return err
 }
 
-func pruneImages(ctx context.Context, env *Env, _ any, args []string) error {
+func pruneImages(ctx context.Context, env *Env, opts any, args []string) error {
 	if len(args) > 0 {
 		return usagef("image prune takes no arguments")
+	}
+	if onlyCache := *opts.(*bool); onlyCache {
+		freedBytes, err := env.removeBuildCache(ctx)
+		if err != nil {
+			return err
+		}
+		return env.printRemoval(&pull.Removal{FreedBytes: freedBytes})
 	}
 	_, err := env.removeImages(ctx, func(pull.Entry) bool { return true })
 	return err
@@ -228,6 +239,10 @@ func (e *Env) removeImages(ctx context.Context, chosen func(pull.Entry) bool) (*
 	if err != nil {
 		return nil, err
 	}
+	return done, e.printRemoval(done)
+}
+
+func (e *Env) printRemoval(done *pull.Removal) error {
 	result := struct {
 		Removed    []string `json:"removed"`
 		FreedBytes int64    `json:"freed_bytes"`
@@ -236,11 +251,11 @@ func (e *Env) removeImages(ctx context.Context, chosen func(pull.Entry) bool) (*
 		result.Removed = append(result.Removed, nameOf(entry))
 	}
 	if e.JSON {
-		return done, json.NewEncoder(e.Stdout).Encode(result)
+		return json.NewEncoder(e.Stdout).Encode(result)
 	}
 	for _, name := range result.Removed {
 		fmt.Fprintln(e.Stdout, "removed", name)
 	}
-	_, err = fmt.Fprintln(e.Stdout, "freed", roundBytes(done.FreedBytes))
-	return done, err
+	_, err := fmt.Fprintln(e.Stdout, "freed", roundBytes(done.FreedBytes))
+	return err
 }

@@ -69,14 +69,19 @@ func pullImage(ctx context.Context, env *Env, ref string, o pullOptions) (none p
 	if err != nil {
 		return none, fmt.Errorf("pull %s: %w", parsed, err)
 	}
+	env.finishImage(ctx, store, ref, img)
+	return pulledImage{img.Ref.String(), img.Config, image.HealthOf(img.ConfigText), img.DownloadedBytes}, nil
+}
+
+// finishImage follows a pull or a build.
+func (e *Env) finishImage(ctx context.Context, store imageStore, ref string, img *pull.Image) {
 	for _, arch := range img.Lacks {
-		fmt.Fprintf(env.Stderr, "dcctl: %s%s has no image for %s; give its jobs constraints: [arch != %[3]s]\n",
+		fmt.Fprintf(e.Stderr, "dcctl: %s%s has no image for %s; give its jobs constraints: [arch != %[3]s]\n",
 			warningPrefix, ref, arch)
 	}
-	if err := store.Collect(ctx, time.Now(), env.imageUses); err != nil {
-		fmt.Fprintf(env.Stderr, "dcctl: %sreplaced images were not removed: %v\n", warningPrefix, err)
+	if err := store.Collect(ctx, time.Now(), e.imageUses); err != nil {
+		fmt.Fprintf(e.Stderr, "dcctl: %sreplaced images were not removed: %v\n", warningPrefix, err)
 	}
-	return pulledImage{img.Ref.String(), img.Config, image.HealthOf(img.ConfigText), img.DownloadedBytes}, nil
 }
 
 // dockerConfig returns the path of Docker's credentials file, or "".

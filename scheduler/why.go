@@ -117,6 +117,10 @@ func (r *round) lack(a *ask) string {
 			say(before-left.count(), "that do not run with `dcd run --nested-containers`")
 			continue
 		}
+		if x == (jobspec.Constraint{Label: jobspec.BuildahLabel, Op: "==", Value: "true"}) {
+			say(before-left.count(), "on which buildah is not installed")
+			continue
+		}
 		if name, ok := strings.CutPrefix(x.Label, jobspec.DeviceLabel("")); ok && x.Value == "" {
 			say(before-left.count(), "without the device %s", name)
 			continue

@@ -209,6 +209,9 @@ func (d *Driver) Labels() map[string]string {
 	maps.Copy(labels, d.devices.Catalog().Labels())
 	if d.nests() {
 		labels[jobspec.NestedLabel] = "true"
+		if _, err := exec.LookPath("buildah"); err == nil {
+			labels[jobspec.BuildahLabel] = "true"
+		}
 	}
 	return labels
 }

@@ -9,6 +9,9 @@ import (
 // NestedLabel is "true" on a node whose tasks may make user namespaces.
 const NestedLabel = "dc.nested-containers"
 
+// BuildahLabel is "true" on such a node if it has Buildah, and so can build images.
+const BuildahLabel = "dc.buildah"
+
 // nestingCommand finds, outside comments, the commands that cannot work without a user namespace.
 var nestingCommand = lazyregexp.New(`(?m)^(?:[^#\n]*[\s;&|(/'"])?(?:` +
 	`(apptainer|singularity|podman|buildah)(?: +-\S+)* +(?:exec|run|shell|build|bud|instance)\b|(unshare|bwrap) +-)`)

@@ -83,7 +83,7 @@ func TestNoKeyOfTheSchemaEscapesTheCheck(t *testing.T) {
 		case !checked && !slices.Contains(strings.Fields("version name include jobs models"), section):
 			t.Errorf("%s is new at the top level", full)
 		case !checked || !below:
-		case strings.HasPrefix(key, "build."), key == "external.name": // reported as a whole; turned into name
+		case strings.HasPrefix(key, "build."), key == "external.name": // it has buildKeys; turned into name
 		case slices.ContainsFunc(set.translated, func(entry string) bool { return strings.HasPrefix(key, entry+".") }):
 			t.Errorf("%s is below a translated entry; list it", full)
 		case (parent == "" || set.hasKeysBelow(parent)) && !slices.Contains(fields, full):

@@ -19,17 +19,12 @@ const (
 
 // setProcess translates what a task runs.
 func (s *Service) setProcess(r report, project string, c *types.ServiceConfig) {
-	const build = "the cluster builds no images; build and push it, as with `docker compose build --push`"
-	switch {
-	case c.Image == "":
-		r.refuse("build", "%s, and name it in image", build)
-	case c.Build != nil:
-		r.warn("build", "has no effect: %s", build)
-	}
 	switch s.PullPolicy = cmp.Or(c.PullPolicy, types.PullPolicyMissing); s.PullPolicy {
 	case types.PullPolicyAlways, types.PullPolicyMissing, types.PullPolicyNever:
 	case types.PullPolicyBuild:
-		r.refuse("pull_policy", build)
+		if c.Build == nil {
+			r.refuse("pull_policy", "is build, so the service needs that key")
+		}
 	default: // an interval
 		s.PullPolicy = types.PullPolicyAlways
 	}

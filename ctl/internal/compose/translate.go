@@ -58,7 +58,8 @@ type App struct {
 type Service struct {
 	Name, Job  string
 	Image      string
-	PullPolicy string // always, missing or never
+	PullPolicy string // always, missing, never or build
+	Build      *Build // may be nil
 	Replicas   int    // 0: the job is not to run
 	DependsOn  []Dependency
 	Awaited    bool // another service waits for it to complete
@@ -243,6 +244,7 @@ func (t *translation) addService(name string) *Service {
 	checkKeys(r, serviceKeys, c)
 	s.setExtension(r, c.Extensions)
 	s.setProcess(r, t.Name, &c)
+	t.setBuild(r, s)
 	s.setContainer(r, &c)
 	s.setDevices(r, &c)
 	s.setHealth(r, c.HealthCheck)

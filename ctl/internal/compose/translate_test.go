@@ -112,7 +112,7 @@ func TestKeysOfAService(t *testing.T) {
 func TestAllThatCannotRunIsRefusedAtOnce(t *testing.T) {
 	_, err := translate(t, t.TempDir(), `
 services:
-  a: {build: ., privileged: true, cap_add: [NET_ADMIN], devices: [/dev/fuse], cpuset: "0"}
+  a: {build: {ssh: [default]}, privileged: true, cap_add: [NET_ADMIN], devices: [/dev/fuse], cpuset: "0"}
   b:
     image: b
     volumes: ["/var/run/docker.sock:/s", "/:/host", "vol:/v"]
@@ -125,7 +125,7 @@ volumes:
   vol: {driver: nfs}
 `)
 	for _, want := range []string{
-		"services.a.build: the cluster builds no images", "services.a.privileged:", "services.a.cap_add:",
+		"services.a.build.ssh: no agent", "services.a.privileged:", "services.a.cap_add:",
 		"services.a.devices:", "services.a.cpuset: is not supported", "services.b.volumes: /var/run/docker.sock",
 		"services.b.volumes: / belongs", "services.b.networks.*.ipv4_address:", "services.b.security_opt: seccomp",
 		"services.b.deploy.resources.reservations.devices:", "services.c.network_mode:", "services.c.sysctls:",
@@ -138,7 +138,8 @@ volumes:
 }
 
 func TestHarmlessKeysGiveWarnings(t *testing.T) {
-	app := mustTranslate(t, t.TempDir(), "services: {a: {image: a, build: ., labels: [x=y], tty: true, x-other: 1}}")
+	app := mustTranslate(t, t.TempDir(),
+		"services: {a: {image: /dc/data/a, build: ., labels: [x=y], tty: true, x-other: 1}}")
 	var keys []string
 	for _, line := range app.Warnings {
 		key, _, _ := strings.Cut(line, ":")

@@ -1,0 +1,317 @@
+package ctl
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+	"golang.org/x/sys/unix"
+
+	"missingos/ctl/internal/build"
+	"missingos/ctl/internal/pull"
+	"missingos/scheduler/driver/image"
+	"missingos/scheduler/driver/session"
+	"missingos/scheduler/jobspec"
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dc/imagestore"
+	"missingos/srv/dc/retry"
+	"missingos/srv/dc/units"
+)
+
+// Limits of builds (docs/limits.md).
+const (
+	defaultBuildCache  = "16G"
+	buildDiskFactor    = 4 // the disk also holds the build that is running
+	maxBuildTime       = 6 * time.Hour
+	buildStartTimeout  = 5 * time.Minute
+	buildStopTimeout   = 10 * time.Second // after Ctrl-C; a task that is then killed loses its cache
+	buildMemoryInQuota = "2G"
+	quietBuildBytes    = 64 * dc.KiB // of the end of the output, which --quiet shows after a failure
+)
+
+// Names in a user's store.
+const (
+	buildCacheDir = "build-cache"
+	buildLockFile = "build.lock"
+)
+
+// An imageBuild is one run of Buildah.
+type imageBuild struct {
+	*Env
+	flags   *buildFlags
+	source  build.Source
+	request *build.Request
+	store   imageStore
+}
+
+// buildImage returns the image under its first tag. The tags move only after a build has succeeded.
+func (e *Env) buildImage(ctx context.Context, src build.Source, flags *buildFlags) (none pulledImage, err error) {
+	ctx, stop := signal.NotifyContext(ctx, syscall.SIGHUP, syscall.SIGPIPE)
+	defer stop()
+	var tags []imagestore.Ref
+	for _, tag := range src.Tags {
+		ref, err := imagestore.Parse(tag)
+		if err != nil || ref.Digest != "" {
+			return none, cmp.Or(err, fmt.Errorf("%s: the name of a new image cannot have a digest", tag))
+		}
+		tags = append(tags, ref)
+	}
+	flags.applyTo(&src)
+	b := &imageBuild{Env: e, flags: flags, source: src}
+	if b.request, err = src.Read(); err != nil {
+		return none, err
+	}
+	if b.store, err = e.openImageStore(); err != nil {
+		return none, err
+	}
+	spec, err := b.spec(ctx)
+	if err != nil {
+		return none, err
+	}
+	turn, err := e.lockBuilds(ctx, b.store)
+	if err != nil {
+		return none, err
+	}
+	defer turn.Close()
+	img, err := b.runAndTag(ctx, spec, tags)
+	if err != nil {
+		return none, err
+	}
+	e.finishImage(ctx, b.store, src.Tags[0], img)
+	return pulledImage{Ref: img.Ref.String(), Config: img.Config, Health: image.HealthOf(img.ConfigText)}, nil
+}
+
+// lockBuilds waits for the user's other builds, which have the cache.
+func (e *Env) lockBuilds(ctx context.Context, store imageStore) (io.Closer, error) {
+	f, err := os.OpenFile(filepath.Join(string(store.Store), buildLockFile), os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	if err = flock(ctx, f, unix.LOCK_EX|unix.LOCK_NB); errors.Is(err, unix.EWOULDBLOCK) {
+		fmt.Fprintln(e.Stderr, "dcctl: waiting for another of your builds")
+		err = flock(ctx, f, unix.LOCK_EX)
+	}
+	if err != nil {
+		f.Close()
+		return nil, err
+	}
+	return f, nil
+}
+
+// specPath is the store's path in a task.
+func (s imageStore) specPath() string {
+	return jobspec.DataPath + imagestore.Root + "/" + filepath.Base(string(s.Store))
+}
+
+// A buildSpec is read as a job's spec.
+type buildSpec struct {
+	Name        string                 `json:"name"`
+	Command     []string               `json:"command"`
+	OwnUsers    bool                   `json:"own-users"`
+	Network     string                 `json:"network"`
+	Egress      bool                   `json:"egress"`
+	Mounts      map[string]string      `json:"mounts"`
+	Volumes     map[string]buildVolume `json:"volumes"`
+	Constraints []string               `json:"constraints"`
+	Prefer      []string               `json:"prefer"`
+	Memory      string                 `json:"memory"`
+	MemoryLimit string                 `json:"memory-limit,omitzero"`
+	Time        string                 `json:"time"`
+}
+
+type buildVolume struct {
+	diskVolume
+	Exclusive bool `json:"exclusive"` // the task of a killed dcctl outlasts its lock
+}
+
+// spec completes the request, and fails if no node could run the task.
+func (b *imageBuild) spec(ctx context.Context) ([]byte, error) {
+	cacheBytes, err := units.ParseSize(cmp.Or(b.Getenv("DC_BUILD_CACHE"), defaultBuildCache))
+	if err != nil || cacheBytes < 16*dc.MiB || cacheBytes > 1<<40 {
+		return nil, errors.New("DC_BUILD_CACHE must be a size from 16M to 1T")
+	}
+	b.request.Store, b.request.CacheBytes = b.store.specPath(), int64(cacheBytes)
+	cache := diskVolume{
+		Source: b.request.Store + "/" + buildCacheDir, Disk: fmt.Sprint(buildDiskFactor*cacheBytes/dc.MiB, "M"),
+	}
+	s := buildSpec{
+		Name: randomName("build"), Command: build.Command(build.Hold), OwnUsers: true, Network: "private", Egress: true,
+		Mounts: map[string]string{b.request.Store: "rw"}, Volumes: map[string]buildVolume{build.CacheTarget: {cache, true}},
+		Constraints: []string{jobspec.NestedLabel + " == true", jobspec.BuildahLabel + " == true"},
+		Prefer:      []string{"arch == " + runtime.GOARCH}, Memory: b.flags.memory, Time: maxBuildTime.String(),
+	}
+	if b.source.Arch != "" {
+		s.Constraints = append(s.Constraints, "arch == "+b.source.Arch)
+	}
+	if s.Memory == "" {
+		s.Memory, s.MemoryLimit = "128M", "none" // as for a service of Compose
+	}
+	plan := func() (text []byte, answer string, err error) {
+		text, _ = json.Marshal(s) // it has only text
+		answer, err = b.withStreams(bytes.NewReader(text), nil).sendSpec(ctx, "jobs/plan", "-")
+		return text, answer, err
+	}
+	text, answer, err := plan()
+	if errors.Is(err, fs.ErrPermission) && s.MemoryLimit != "" {
+		s.Memory, s.MemoryLimit = buildMemoryInQuota, ""
+		text, answer, err = plan()
+	}
+	// The plan counts the nodes by what they lack. One that is only short of something will do later.
+	why, unplaced := strings.CutPrefix(answer, "task 0: of ")
+	if unplaced && !strings.Contains(why, " short of ") && !strings.Contains(why, " reserved for ") {
+		return nil, fmt.Errorf("no node can build images: of %s\nA node needs the package buildah, and dcd run "+
+			"--nested-containers; see dc-images(7)", strings.TrimSpace(why))
+	}
+	return text, err
+}
+
+func (b *imageBuild) runAndTag(ctx context.Context, spec []byte, tags []imagestore.Ref) (first *pull.Image, _ error) {
+	held, err := b.store.Hold(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer held.Close()
+	if b.request.Current, err = b.store.Tagged(tags[0]); err != nil {
+		return nil, err
+	}
+	b.flags.running.Lock()
+	defer b.flags.running.Unlock()
+	dir, err := b.withStreams(bytes.NewReader(spec), nil).submit(ctx, "-")
+	if err != nil {
+		return nil, err
+	}
+	defer b.removeJob(dir)
+	if err := b.awaitStart(ctx, dir); err != nil {
+		return nil, err
+	}
+	built, err := b.talk(ctx, dir)
+	if err != nil {
+		return nil, err
+	}
+	architectures := b.store.architectures
+	if len(architectures) == 0 {
+		architectures = []string{cmp.Or(b.source.Arch, runtime.GOARCH)}
+	}
+	for _, tag := range tags {
+		img, err := b.store.Tag(ctx, tag, built, architectures)
+		if err != nil {
+			return nil, fmt.Errorf("store %s: %w", tag, err)
+		}
+		first = cmp.Or(first, img)
+	}
+	return first, nil
+}
+
+func (b *imageBuild) awaitStart(ctx context.Context, dir string) error {
+	defer b.showLine("")
+	for began := time.Now(); retry.Sleep(ctx, min(max(time.Since(began)/20, 10*time.Millisecond), lookEvery)); {
+		switch task, err := firstTask(b.Env, dir); {
+		case err != nil || task.State == "running":
+			return err
+		case isEnd(task.State):
+			return fmt.Errorf("the build's task has %s: %s", task.State, task.Reason)
+		case time.Since(began) > buildStartTimeout:
+			return fmt.Errorf("the build's task has not started in %v: %s", buildStartTimeout,
+				cmp.Or(strings.TrimSpace(whyOf(dir)), task.Reason, task.State))
+		case time.Since(began) > whyAfter:
+			why, _, _ := strings.Cut(whyOf(dir), "\n")
+			b.showLine(cmp.Or(why, "starting the build"))
+		}
+	}
+	return ctx.Err()
+}
+
+// talk runs the build in a session, and returns when the task has cleaned up its cache.
+func (b *imageBuild) talk(ctx context.Context, dir string) (built digest.Digest, err error) {
+	input, to := io.Pipe()
+	from, output, err := os.Pipe() // its buffer takes the report of a task that has stopped reading
+	if err != nil {
+		return "", err
+	}
+	defer from.Close()
+	streams, quiet := b.withStreams(input, output), &quietOutput{}
+	if b.flags.quiet {
+		streams.Stderr = quiet
+	}
+	sessionCtx, hangUp := context.WithCancel(context.WithoutCancel(ctx))
+	defer hangUp()
+	ended := make(chan error, 1)
+	go func() {
+		start := &session.Start{Command: build.Command(build.Enter)}
+		ended <- streams.runSession(sessionCtx, filepath.Base(dir), "0", start, false)
+		input.Close()
+		output.Close()
+	}()
+	defer context.AfterFunc(ctx, func() {
+		to.Close()
+		time.AfterFunc(buildStopTimeout, hangUp)
+	})()
+
+	built, err = b.request.Run(to, from, func(reference string) (digest.Digest, error) {
+		o := pullOptions{PlainHTTP: b.flags.plainHTTP, Policy: pull.IfMissing}
+		if b.source.Pull {
+			o.Policy = pull.Always
+		}
+		img, err := pullImage(ctx, b.Env, reference, o)
+		_, pinned, _ := strings.Cut(img.Ref, "@")
+		return digest.Digest(pinned), err
+	})
+	to.Close()
+	end := <-ended
+	if ctx.Err() != nil {
+		return "", ctx.Err()
+	}
+	if err != nil {
+		_, _ = b.Stderr.Write(*quiet)
+	}
+	if task, _ := firstTask(b.Env, dir); err != nil && task.Reason != "" {
+		return "", fmt.Errorf("%w: %s", err, task.Reason)
+	} else if errors.Is(err, build.ErrCutOff) {
+		return "", fmt.Errorf("%w: %v", err, end)
+	}
+	return built, err
+}
+
+// A quietOutput keeps the end of what is written to it.
+type quietOutput []byte
+
+func (q *quietOutput) Write(p []byte) (int, error) {
+	*q = append(*q, p...)
+	*q = (*q)[max(0, len(*q)-quietBuildBytes):]
+	return len(p), nil
+}
+
+// removeBuildCache returns the space that the cache took. The lock keeps builds out, but for that of a killed dcctl.
+func (e *Env) removeBuildCache(ctx context.Context) (freedBytes int64, _ error) {
+	store, err := e.openImageStore()
+	if err != nil {
+		return 0, err
+	}
+	turn, err := e.lockBuilds(ctx, store)
+	if err != nil {
+		return 0, err
+	}
+	defer turn.Close()
+	dir := filepath.Join(string(store.Store), buildCacheDir)
+	var st unix.Stat_t
+	_ = unix.Stat(filepath.Join(dir, file.DiskImage), &st) // there may be none
+	if err := os.RemoveAll(dir); err != nil {
+		return 0, err
+	}
+	e.forgetVolume(store.specPath() + "/" + buildCacheDir)
+	return st.Blocks * 512, nil
+}
