@@ -138,6 +138,7 @@ var sections = []section{
 	{"ranges", rangeChanges},
 	{"backup", backups},
 	{"erasure", erasureCoding},
+	{"build", unchangedBuilds},
 	{"enforce", enforcing},
 }
 

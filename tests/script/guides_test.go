@@ -86,7 +86,7 @@ func TestPostgreSQLGuide(t *testing.T) {
 // of dcctl get tunnels to the registry and its server of tokens.
 const beforeLoggingIn = `unset BASH_ENV; cd; DC1=$DC_MOUNT
 trap 'set +e; fusermount3 -quz ~/cluster; kill -INT $worker; wait $worker; kill $(jobs -p); wait' EXIT
-. ssh.sh; worker w; worker=$(cat w/pid); enforce
+. ssh.sh; DCD_NESTED_CONTAINERS=true worker w; worker=$(cat w/pid); enforce
 mkdir clients
 cat > clients/ssh <<END
 #!/bin/sh
@@ -103,13 +103,15 @@ func TestLoggingInGuide(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs real daemons")
 	}
-	need.Program(t, "runc", "curl", "busybox", "ssh", "ssh-keygen", "rsync", "sshfs", registry.Program)
+	need.Program(t, "runc", "curl", "busybox", "ssh", "ssh-keygen", "rsync", "sshfs", "buildah", "openssl",
+		registry.Program)
 	if ok, err := condition("images"); err != nil || !ok || os.Geteuid() != 0 {
 		need.Missing(t, fmt.Sprintf("root, and support for images (%v)", err))
 	}
 	t.Parallel()
 	build(t, programs(t, binaries.Real), "dc-ssh")
-	c := up(t, 40*time.Second)
+	build(t, programs(t, binaries.Real), "dc-ingress")
+	c := up(t, 90*time.Second)
 	hub, layout := registry.Start(t, registry.Token), t.TempDir()
 	images.Write(t, "base", layout, images.Options{})
 	hub.Push(t, layout, "library/busybox:latest")
@@ -137,13 +139,13 @@ func withColleague(t *testing.T, guide string) (page string) {
 	ada, cleanUp, _ := strings.Cut(string(text), "## Clean up")
 	bob := strings.NewReplacer(
 		"mkdir auth/users/ada", "mkdir auth/users/bob; echo uid 71002 > auth/users/bob/ctl", // for the name of his job
-		"ada", "bob", "sesame", "simsim", "version", "edition",
+		"ada", "bob", "sesame", "simsim", "version", "edition", "Hello", "Howdy",
 		"JOB        ACTION", "JOB               ACTION", "hello-web  ", "hello-web-u71002  ").Replace(string(text))
 	const (
 		toBob = "```sh\nfirst=$HOME HOME=$HOME/second; mkdir ~\n```\n"
 		toAda = "```sh\nHOME=$first; ls \"$DC_MOUNT\"/{jobs,auth/secrets} | grep ^hello\n" +
 			"ssh cluster 'cd app && dcctl compose exec -T web cat /run/secrets/users'\n```\n" +
-			"```text\nhello_users\nhello-web\n/:guest:sesame\n```\n"
+			"```text\nhello_users\nhello-web\n/site:guest:sesame\n```\n"
 	)
 	page = filepath.Join(t.TempDir(), "guide.md")
 	if err := os.WriteFile(page, []byte(ada+toBob+bob+toAda+cleanUp), 0o644); err != nil {

@@ -13,6 +13,7 @@ import (
 	"runtime"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 	"github.com/opencontainers/image-spec/specs-go"
@@ -88,11 +89,14 @@ func Build(name, layout string, o Options) error {
 		manifest.Layers = append(manifest.Layers, w.blob(oci.MediaTypeImageLayerGzip, compressed))
 		rootFS.DiffIDs = append(rootFS.DiffIDs, id)
 	}
+	history := slices.Repeat([]oci.History{{Created: &time.Time{}, CreatedBy: "mkimage"}}, len(steps))
 	manifest.Config = w.blob(oci.MediaTypeImageConfig, encode(struct {
 		oci.Platform
 		Config map[string]json.RawMessage `json:"config"`
 		RootFS oci.RootFS                 `json:"rootfs"`
-	}{oci.Platform{OS: "linux", Architecture: runtime.GOARCH}, config, rootFS}))
+		// Buildah wants an entry for each layer of a base image.
+		History []oci.History `json:"history"`
+	}{oci.Platform{OS: "linux", Architecture: runtime.GOARCH}, config, rootFS, history}))
 	w.tag(w.blob(oci.MediaTypeImageManifest, encode(manifest)), cmp.Or(o.Tag, "latest"))
 	return w.err
 }
