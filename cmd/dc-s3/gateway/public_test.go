@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/s3state"
+	"missingos/tests/need"
 )
 
 // anonymous is want without a signature. The target is sent as it is written.
@@ -52,7 +53,7 @@ func (r *rig) setStatus(name string, uid int, state string) {
 // as gives the rig of a further user.
 func (r rig) as(name string, uid int) *rig {
 	if os.Geteuid() != 0 {
-		r.Skip("only root can act as several users")
+		need.Missing(r.T, "root")
 	}
 	r.setStatus(name, uid, "enabled")
 	var err error
