@@ -1,6 +1,7 @@
 package driver
 
 import (
+	"debug/elf"
 	"fmt"
 	"io"
 	"net"
@@ -71,6 +72,15 @@ func (c *stepClient) run(script string, mounts []imagestep.Mount, sources ...*os
 	return string(text) + exit.Error
 }
 
+// shimIsDynamic holds under the race detector, since the shim is this program.
+func (r *rig) shimIsDynamic() bool {
+	r.Helper()
+	program, err := elf.Open("/proc/self/exe")
+	r.check(err)
+	defer program.Close()
+	return program.Section(".interp") != nil
+}
+
 func TestAStepInAnImageIsConfinedLikeItsTask(t *testing.T) {
 	withDcctl(t, 0o755)
 	const script = `echo $UID >/new && cat /new; grep -E '^(NoNewPrivs|Seccomp):' /proc/self/status
@@ -87,7 +97,11 @@ func TestAStepInAnImageIsConfinedLikeItsTask(t *testing.T) {
 				task.Owner.Uid, task.Owner.Gid, task.Contained = c.uid, c.uid, c.contained
 				p := r.sbatchUp(task)
 				got := r.openStep(p, "/dc/data/root").run(script, nil)
-				if want := fmt.Sprintf("%d\nNoNewPrivs:\t1\nSeccomp:\t2\n", c.uid); got != want {
+				want := fmt.Sprintf("%d\nNoNewPrivs:\t1\nSeccomp:\t2\n", c.uid)
+				if c.uid == 0 && c.contained && r.shimIsDynamic() {
+					want = "this node's dc-shim is linked dynamically; build it with CGO_ENABLED=0"
+				}
+				if got != want {
 					r.Errorf("nested %v, %+v: got %q, want %q", nested, c, got, want)
 				}
 				p.Abort()
