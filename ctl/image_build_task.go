@@ -45,8 +45,9 @@ const (
 
 // Names in a user's store.
 const (
-	buildCacheDir = "build-cache"
-	buildLockFile = "build.lock"
+	buildCacheDir    = "build-cache"
+	buildLockFile    = "build.lock"
+	buildResultsFile = "build-results.json"
 )
 
 // An imageBuild is one run of Buildah.
@@ -56,6 +57,7 @@ type imageBuild struct {
 	source  build.Source
 	request *build.Request
 	store   imageStore
+	tags    []imagestore.Ref
 }
 
 // buildImage returns the image under its first tag. The tags move only after a build has succeeded.
@@ -71,25 +73,18 @@ func (e *Env) buildImage(ctx context.Context, src build.Source, flags *buildFlag
 		tags = append(tags, ref)
 	}
 	flags.applyTo(&src)
-	b := &imageBuild{Env: e, flags: flags, source: src}
+	b := &imageBuild{Env: e, flags: flags, source: src, tags: tags}
 	if b.request, err = src.Read(); err != nil {
 		return none, err
 	}
 	if b.store, err = e.openImageStore(); err != nil {
 		return none, err
 	}
-	spec, err := b.spec(ctx)
-	if err != nil {
-		return none, err
-	}
-	turn, err := e.lockBuilds(ctx, b.store)
-	if err != nil {
-		return none, err
-	}
-	defer turn.Close()
-	img, err := b.runAndTag(ctx, spec, tags)
-	if err != nil {
-		return none, err
+	img := b.reuse(ctx)
+	if img == nil {
+		if img, err = b.run(ctx); err != nil {
+			return none, err
+		}
 	}
 	e.finishImage(ctx, b.store, src.Tags[0], img)
 	return pulledImage{Ref: img.Ref.String(), Config: img.Config, Health: image.HealthOf(img.ConfigText)}, nil
@@ -179,13 +174,56 @@ func (b *imageBuild) spec(ctx context.Context) ([]byte, error) {
 	return text, err
 }
 
-func (b *imageBuild) runAndTag(ctx context.Context, spec []byte, tags []imagestore.Ref) (first *pull.Image, _ error) {
+func (s imageStore) buildResults() build.Results {
+	return build.Results(filepath.Join(string(s.Store), buildResultsFile))
+}
+
+// reuse tags the image of an earlier build, or returns nil if anything has changed or is gone.
+func (b *imageBuild) reuse(ctx context.Context) *pull.Image {
+	if b.source.Pull {
+		return nil
+	}
+	result := b.store.buildResults().Find(ctx, b.request)
+	if result == nil {
+		return nil
+	}
+	held, err := b.store.Hold(ctx)
+	if err != nil {
+		return nil
+	}
+	defer held.Close()
+	for reference, was := range result.Bases {
+		ref, _ := imagestore.Parse(reference) // one that is malformed matches nothing
+		if now, err := b.store.Tagged(ref); err != nil || now != was {
+			return nil
+		}
+	}
+	img, err := b.tag(ctx, result.Built)
+	if err != nil {
+		return nil
+	}
+	if !b.flags.quiet {
+		fmt.Fprintln(b.Stderr, "dcctl: nothing has changed since an earlier build")
+	}
+	return img
+}
+
+func (b *imageBuild) run(ctx context.Context) (*pull.Image, error) {
+	spec, err := b.spec(ctx)
+	if err != nil {
+		return nil, err
+	}
+	turn, err := b.lockBuilds(ctx, b.store)
+	if err != nil {
+		return nil, err
+	}
+	defer turn.Close()
 	held, err := b.store.Hold(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer held.Close()
-	if b.request.Current, err = b.store.Tagged(tags[0]); err != nil {
+	if b.request.Current, err = b.store.Tagged(b.tags[0]); err != nil {
 		return nil, err
 	}
 	b.flags.running.Lock()
@@ -198,15 +236,20 @@ func (b *imageBuild) runAndTag(ctx context.Context, spec []byte, tags []imagesto
 	if err := b.awaitStart(ctx, dir); err != nil {
 		return nil, err
 	}
-	built, err := b.talk(ctx, dir)
+	result, err := b.talk(ctx, dir)
 	if err != nil {
 		return nil, err
 	}
+	b.store.buildResults().Add(result)
+	return b.tag(ctx, result.Built)
+}
+
+func (b *imageBuild) tag(ctx context.Context, built digest.Digest) (first *pull.Image, _ error) {
 	architectures := b.store.architectures
 	if len(architectures) == 0 {
 		architectures = []string{cmp.Or(b.source.Arch, runtime.GOARCH)}
 	}
-	for _, tag := range tags {
+	for _, tag := range b.tags {
 		img, err := b.store.Tag(ctx, tag, built, architectures)
 		if err != nil {
 			return nil, fmt.Errorf("store %s: %w", tag, err)
@@ -236,11 +279,11 @@ func (b *imageBuild) awaitStart(ctx context.Context, dir string) error {
 }
 
 // talk runs the build in a session, and returns when the task has cleaned up its cache.
-func (b *imageBuild) talk(ctx context.Context, dir string) (built digest.Digest, err error) {
+func (b *imageBuild) talk(ctx context.Context, dir string) (*build.Result, error) {
 	input, to := io.Pipe()
 	from, output, err := os.Pipe() // its buffer takes the report of a task that has stopped reading
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	defer from.Close()
 	streams, quiet := b.withStreams(input, output), &quietOutput{}
@@ -261,7 +304,7 @@ func (b *imageBuild) talk(ctx context.Context, dir string) (built digest.Digest,
 		time.AfterFunc(buildStopTimeout, hangUp)
 	})()
 
-	built, err = b.request.Run(to, from, func(reference string) (digest.Digest, error) {
+	result, err := b.request.Run(ctx, to, from, func(reference string) (digest.Digest, error) {
 		o := pullOptions{PlainHTTP: b.flags.plainHTTP, Policy: pull.IfMissing}
 		if b.source.Pull {
 			o.Policy = pull.Always
@@ -273,17 +316,17 @@ func (b *imageBuild) talk(ctx context.Context, dir string) (built digest.Digest,
 	to.Close()
 	end := <-ended
 	if ctx.Err() != nil {
-		return "", ctx.Err()
+		return nil, ctx.Err()
 	}
 	if err != nil {
 		_, _ = b.Stderr.Write(*quiet)
 	}
 	if task, _ := firstTask(b.Env, dir); err != nil && task.Reason != "" {
-		return "", fmt.Errorf("%w: %s", err, task.Reason)
+		return nil, fmt.Errorf("%w: %s", err, task.Reason)
 	} else if errors.Is(err, build.ErrCutOff) {
-		return "", fmt.Errorf("%w: %v", err, end)
+		return nil, fmt.Errorf("%w: %v", err, end)
 	}
-	return built, err
+	return result, err
 }
 
 // A quietOutput keeps the end of what is written to it.
@@ -309,7 +352,7 @@ func (e *Env) removeBuildCache(ctx context.Context) (freedBytes int64, _ error) 
 	dir := filepath.Join(string(store.Store), buildCacheDir)
 	var st unix.Stat_t
 	_ = unix.Stat(filepath.Join(dir, file.DiskImage), &st) // there may be none
-	if err := os.RemoveAll(dir); err != nil {
+	if err := errors.Join(os.RemoveAll(string(store.buildResults())), os.RemoveAll(dir)); err != nil {
 		return 0, err
 	}
 	e.forgetVolume(store.specPath() + "/" + buildCacheDir)

@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	buildRounds      = 9
+	buildRounds      = 5
 	buildStepTimeout = 5 * time.Minute
 )
 
@@ -44,8 +44,16 @@ ours app; theirs app`
 	removeBuilds = `dcctl image rm localhost/base localhost/app; dcctl image prune --build-cache`
 )
 
-// unchangedBuilds: a build whose steps are all cached, by dcctl and by Buildah alone, in turns.
-func unchangedBuilds(ctx context.Context, b *bench) (err error) {
+// buildCases have a command that gets the number of the turn. Without a change, dcctl starts no task; with only a new
+// time it does, and Buildah finds all steps in its cache.
+var buildCases = []struct{ name, script, aim string }{
+	{"no change", ": %d; ", "aim: at most 2"},
+	{"a new mtime", "touch -d @%d app/packages; ", ""},
+	{"an edit", "echo %d > app/src/edited; ", ""},
+}
+
+// repeatedBuilds: the time of a build by dcctl and by Buildah alone, in turns.
+func repeatedBuilds(ctx context.Context, b *bench) (err error) {
 	_, noBuildah := exec.LookPath("buildah")
 	if _, noBusybox := exec.LookPath("busybox"); noBuildah != nil || noBusybox != nil || os.Geteuid() != 0 {
 		fmt.Fprintln(os.Stderr, "bench: the section build needs root, Buildah and a static BusyBox")
@@ -77,21 +85,22 @@ func unchangedBuilds(ctx context.Context, b *bench) (err error) {
 		if _, err := run(ctx, fmt.Sprintf("FILES=%d\n%s", files, prepareSources)); err != nil {
 			return err
 		}
-		var times [2][]time.Duration
-		for turn := range 2 * buildRounds {
-			took, err := run(ctx, []string{"ours app", "theirs app"}[turn%2])
-			if err != nil {
-				return err
+		for _, c := range buildCases {
+			var times [2][]time.Duration
+			for turn := range 2 * buildRounds {
+				took, err := run(ctx, fmt.Sprintf(c.script, turn)+[]string{"ours app", "theirs app"}[turn%2])
+				if err != nil {
+					return err
+				}
+				times[turn%2] = append(times[turn%2], took)
 			}
-			times[turn%2] = append(times[turn%2], took)
+			var medians [2]time.Duration
+			for i, side := range []string{"dcctl", "buildah"} {
+				medians[i] = slices.Sorted(slices.Values(times[i]))[buildRounds/2]
+				b.table.figure("build", fmt.Sprintf("%s, %d files, %s", c.name, files, side), short(medians[i]), "")
+			}
+			b.table.figure("build", "  ratio of medians", fmt.Sprintf("%.2f", float64(medians[0])/float64(medians[1])), c.aim)
 		}
-		var medians [2]time.Duration
-		for i, side := range []string{"dcctl", "buildah"} {
-			medians[i] = slices.Sorted(slices.Values(times[i]))[buildRounds/2]
-			b.table.figure("build", fmt.Sprintf("no change, %d files, median, %s", files, side), short(medians[i]), "")
-		}
-		ratio := float64(medians[0]) / float64(medians[1])
-		b.table.figure("build", "  ratio of times", fmt.Sprintf("%.2f", ratio), "aim: at most 2")
 	}
 	return nil
 }

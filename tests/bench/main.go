@@ -138,7 +138,7 @@ var sections = []section{
 	{"ranges", rangeChanges},
 	{"backup", backups},
 	{"erasure", erasureCoding},
-	{"build", unchangedBuilds},
+	{"build", repeatedBuilds},
 	{"enforce", enforcing},
 }
 

@@ -31,6 +31,7 @@ func buildah(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, "buildah", append([]string{
 		"--root", storageDir, "--runroot", memoryDir + "/run", "--storage-driver", "overlay",
 		"--registries-conf", memoryDir + "/registries.conf", "--registries-conf-dir", memoryDir + "/none",
+		"--short-name-alias-conf", memoryDir + "/aliases.conf",
 	}, args...)...)
 	cmd.Env = []string{
 		"PATH=" + os.Getenv("PATH"), "HOME=" + memoryDir, "XDG_RUNTIME_DIR=" + memoryDir, "TMPDIR=" + tempDir,

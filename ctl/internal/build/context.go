@@ -3,6 +3,7 @@ package build
 import (
 	"archive/tar"
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -44,13 +45,13 @@ func openContext(dir, dockerfile string) (*buildContext, error) {
 }
 
 // pack leaves out sockets, pipes and devices, and follows no link out of the directory.
-func (c *buildContext) pack(to io.Writer) error {
+func (c *buildContext) pack(ctx context.Context, to io.Writer) error {
 	root, err := os.OpenRoot(c.dir)
 	if err != nil {
 		return err
 	}
 	defer root.Close()
-	p := &packer{buildContext: c, archive: tar.NewWriter(to)}
+	p := &packer{buildContext: c, archive: tar.NewWriter(endingWriter{to, ctx.Err}), buffer: make([]byte, 32<<10)}
 	err = p.archive.WriteHeader(&tar.Header{Typeflag: tar.TypeDir, Name: "./", Mode: 0o755})
 	if err == nil {
 		err = p.addEntries(root, "")
@@ -61,9 +62,23 @@ func (c *buildContext) pack(to io.Writer) error {
 	return p.archive.Close()
 }
 
+// An endingWriter fails once a build is interrupted.
+type endingWriter struct {
+	to    io.Writer
+	ended func() error
+}
+
+func (w endingWriter) Write(p []byte) (int, error) {
+	if err := w.ended(); err != nil {
+		return 0, err
+	}
+	return w.to.Write(p)
+}
+
 type packer struct {
 	*buildContext
 	archive   *tar.Writer
+	buffer    []byte
 	sizeBytes int64
 }
 
@@ -145,7 +160,8 @@ func (p *packer) addFile(dir *os.Root, file string, h *tar.Header) error {
 	if err := p.archive.WriteHeader(h); err != nil {
 		return err
 	}
-	if _, err = io.CopyN(p.archive, f, h.Size); err == io.EOF {
+	n, err := io.CopyBuffer(p.archive, io.LimitReader(f, h.Size), p.buffer)
+	if err == nil && n < h.Size {
 		return errors.New("it has shrunk while it was copied")
 	}
 	return err

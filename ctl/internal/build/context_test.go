@@ -30,7 +30,7 @@ func packedFiles(t *testing.T, src Source) string {
 	r, err := src.Read()
 	var archive bytes.Buffer
 	if err == nil {
-		err = r.context.pack(&archive)
+		err = r.context.pack(t.Context(), &archive)
 	}
 	var names []string
 	for entries := tar.NewReader(&archive); err == nil; {

@@ -3,6 +3,7 @@ package build
 import (
 	"bufio"
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -56,6 +57,7 @@ type Request struct {
 	CacheBytes int64
 
 	context *buildContext
+	arch    string
 }
 
 // A report is a message of the task. It has one of its fields.
@@ -70,7 +72,7 @@ type answer struct{ Digest digest.Digest }
 
 // Read reads all but the files of the context, so that most mistakes are found before a task starts.
 func (s *Source) Read() (r *Request, err error) {
-	r = &Request{Options: s.Options, Dockerfile: []byte(s.Inline), Secrets: map[string][]byte{}}
+	r = &Request{Options: s.Options, Dockerfile: []byte(s.Inline), Secrets: map[string][]byte{}, arch: s.Arch}
 	if info, err := os.Stat(s.Context); err != nil || !info.IsDir() {
 		return nil, fmt.Errorf("the context %s is not a directory; URLs and archives are not supported", s.Context)
 	}
@@ -124,38 +126,37 @@ func readFile(name string, limitBytes int64, limit string) ([]byte, error) {
 // ErrCutOff means that the task's output has ended before the build.
 var ErrCutOff = errors.New("the build was cut off")
 
-// Run is the caller's end of a build. It returns the digest of an image whose blobs are in the store.
+// Run is the caller's end of a build. The blobs of its image are then in the store.
 func (r *Request) Run(
-	to io.Writer, from io.Reader, pull func(reference string) (digest.Digest, error),
-) (digest.Digest, error) {
-	w := bufio.NewWriterSize(to, 32*dc.KiB)
+	ctx context.Context, to io.Writer, from io.Reader, pull func(reference string) (digest.Digest, error),
+) (*Result, error) {
+	w, inputs := bufio.NewWriterSize(to, 32*dc.KiB), r.newInputs()
 	err := json.NewEncoder(w).Encode(r)
 	if err == nil {
-		err = r.context.pack(w)
+		err = r.context.pack(ctx, io.MultiWriter(w, inputs))
 	}
 	if err == nil {
 		err = w.Flush()
 	}
 	if err != nil && !errors.Is(err, io.ErrClosedPipe) { // a task that stops reading has said why
-		return "", err
+		return nil, err
 	}
+	result := &Result{Inputs: fmt.Sprintf("%x", inputs.Sum(nil)), Bases: map[string]digest.Digest{}}
 	var pullErr error
 	for reports := json.NewDecoder(from); ; {
 		var got report
 		switch err := reports.Decode(&got); {
 		case err != nil:
-			return "", ErrCutOff
+			return nil, ErrCutOff
 		case got.Built != "":
-			return got.Built, got.Built.Validate()
-		case got.Need == "" && pullErr != nil:
-			return "", pullErr
+			result.Built = got.Built
+			return result, got.Built.Validate()
 		case got.Need == "":
-			return "", errors.New(got.Error)
+			return nil, cmp.Or(pullErr, errors.New(got.Error))
 		}
-		var a answer
-		a.Digest, pullErr = pull(got.Need)
-		if json.NewEncoder(to).Encode(a) != nil {
-			return "", ErrCutOff
+		result.Bases[got.Need], pullErr = pull(got.Need)
+		if json.NewEncoder(to).Encode(answer{result.Bases[got.Need]}) != nil {
+			return nil, ErrCutOff
 		}
 	}
 }
