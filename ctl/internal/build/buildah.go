@@ -9,11 +9,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"missingos/ctl/internal/pull"
+	"missingos/srv/dc/lazyregexp"
 )
 
 // Paths in the task.
@@ -67,6 +69,10 @@ func runBuildah(ctx context.Context, r *Request, need func(reference string) dig
 			return "", err
 		}
 	}
+	if !r.NoCache && hasBindMount(r.Dockerfile) {
+		fmt.Fprintln(os.Stderr, "dcctl: warning: all steps run again, because of RUN --mount=type=bind; use COPY")
+		r.NoCache = true
+	}
 	cmd := buildah(ctx, r.arguments()...)
 	cmd.Stdout = os.Stderr
 	if err := cmd.Run(); err != nil {
@@ -86,6 +92,18 @@ func runBuildah(ctx context.Context, r *Request, need func(reference string) dig
 	}
 	built, err := os.ReadFile(memoryDir + "/digest")
 	return digest.Digest(built), err
+}
+
+var (
+	mountFlag = lazyregexp.New(`(?i)--mount=\S*`)
+	otherKind = lazyregexp.New(`(?i)\btype=(?:cache|secret|ssh|tmpfs)\b`) // than bind, which is the default
+)
+
+// hasBindMount finds what Buildah's cache gets wrong: it reuses a step whose mounted files have changed.
+func hasBindMount(dockerfile []byte) bool {
+	return slices.ContainsFunc(mountFlag.FindAllString(string(dockerfile), -1), func(flag string) bool {
+		return !otherKind.MatchString(flag)
+	})
 }
 
 func (r *Request) arguments() []string {
