@@ -67,7 +67,8 @@ func imageBuildCommand() *Command {
 			"with its digest. A node needs Buildah and `dcd run --nested-containers`. Base images come from your " +
 			"images, and are pulled with your credentials if they are missing. Layers are cached up to " +
 			"$DC_BUILD_CACHE, by default 16G. See dc-images(7).",
-		Example: "dcctl image build -t shop .\ndcctl image build -t shop:v2 --target web --secret id=npmrc,src=.npmrc .",
+		Example: "dcctl image build -t shop .\n" +
+			"dcctl image build -t shop:v2 --target web --secret id=npmrc,src=.npmrc .",
 		Flags: func(fs *flag.FlagSet) any {
 			o := &imageBuildFlags{}
 			o.add(fs)

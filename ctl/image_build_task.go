@@ -145,7 +145,8 @@ func (b *imageBuild) spec(ctx context.Context) ([]byte, error) {
 	}
 	s := buildSpec{
 		Name: randomName("build"), Command: build.Command(build.Hold), OwnUsers: true, Network: "private", Egress: true,
-		Mounts: map[string]string{b.request.Store: "rw"}, Volumes: map[string]buildVolume{build.CacheTarget: {cache, true}},
+		Mounts:      map[string]string{b.request.Store: "rw"},
+		Volumes:     map[string]buildVolume{build.CacheTarget: {cache, true}},
 		Constraints: []string{jobspec.NestedLabel + " == true", jobspec.BuildahLabel + " == true"},
 		Prefer:      []string{"arch == " + runtime.GOARCH}, Memory: b.flags.memory, Time: maxBuildTime.String(),
 	}

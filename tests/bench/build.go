@@ -99,7 +99,8 @@ func repeatedBuilds(ctx context.Context, b *bench) (err error) {
 				medians[i] = slices.Sorted(slices.Values(times[i]))[buildRounds/2]
 				b.table.figure("build", fmt.Sprintf("%s, %d files, %s", c.name, files, side), short(medians[i]), "")
 			}
-			b.table.figure("build", "  ratio of medians", fmt.Sprintf("%.2f", float64(medians[0])/float64(medians[1])), c.aim)
+			ratio := float64(medians[0]) / float64(medians[1])
+			b.table.figure("build", "  ratio of medians", fmt.Sprintf("%.2f", ratio), c.aim)
 		}
 	}
 	return nil

@@ -38,7 +38,8 @@ func TestOnlyTheSameInputsHaveTheSameResult(t *testing.T) {
 			t.Fatal(err)
 		}
 		reports := strings.NewReader(`{"Need": "base"} {"Built": "` + built.String() + `"}`)
-		result, err := r.Run(t.Context(), io.Discard, reports, func(string) (digest.Digest, error) { return built, nil })
+		pull := func(string) (digest.Digest, error) { return built, nil }
+		result, err := r.Run(t.Context(), io.Discard, reports, pull)
 		if err != nil {
 			t.Fatal(err)
 		}

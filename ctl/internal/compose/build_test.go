@@ -57,7 +57,8 @@ func TestABuildIsRefusedOnlyIfTheImageCannotBePulled(t *testing.T) {
 		"secrets: [s]":                          "secrets",
 	} {
 		rest, want := "build: {"+keys+"}}}\nsecrets: {s: {external: true}}", "services.a.build."+key+":"
-		if _, err := translate(t, t.TempDir(), "services: {a: {"+rest); err == nil || !strings.Contains(err.Error(), want) {
+		_, err := translate(t, t.TempDir(), "services: {a: {"+rest)
+		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v", keys, err)
 		}
 		app := mustTranslate(t, t.TempDir(), "services: {a: {image: a, "+rest)
