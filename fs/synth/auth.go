@@ -88,6 +88,9 @@ func (d *Door) caller(h *fuse.InHeader) dc.Principal {
 		if g.Groups != nil {
 			p.Groups = g.Groups
 		}
+		if d.guest == nil && g.UID == 0 && h.Gid == dc.UnauditedGID {
+			p.GID = h.Gid
+		}
 	}
 	return p
 }

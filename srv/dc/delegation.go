@@ -26,6 +26,9 @@ const (
 	StandingTTL = 5 * time.Second
 	// ContainedRoot is the host's uid and gid of a contained task's root.
 	ContainedRoot = 2_000_000_000
+	// UnauditedGID is the gid with which the job s3 acts for strangers. The audit leaves out its refusals, since those
+	// would push out the other lines. No user can have this gid.
+	UnauditedGID = ContainedRoot + 4
 )
 
 // Limits of the listeners for foreign protocols.

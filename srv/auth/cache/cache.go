@@ -271,8 +271,16 @@ func (c *Cache) authorize(p dc.Principal, verb dc.Verb, path string, below bool)
 			why += "; the daemon has not reached the leader of the meta group since it started, so it knows no logins"
 		}
 	}
-	c.cfg.Audit(dc.AuditEvent{Who: p, Act: string(verb), Path: path, Result: why})
+	if !actsForStranger(p) {
+		c.cfg.Audit(dc.AuditEvent{Who: p, Act: string(verb), Path: path, Result: why})
+	}
 	return dc.Errorf(dc.Denied, "", path, "%s", why)
+}
+
+// actsForStranger tells whether p is the S3 endpoint with dc.UnauditedGID. The mount does not always name the job of a
+// caller, but outside tasks only root can take that gid.
+func actsForStranger(p dc.Principal) bool {
+	return p.GID == dc.UnauditedGID && (p.Job == "" || p.Job == "s3") && (p.Via == nil || !p.Via.Worker)
 }
 
 // holds tells whether p's login on this node is still recorded, with at least p's rights.
