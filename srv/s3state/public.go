@@ -10,8 +10,11 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
+
+	"missingos/srv/dc"
 )
 
 const (
@@ -57,12 +60,24 @@ func (s State) Unpublish(bucket string, inode uint64) error {
 	return removeDurably(s.Path(publicDir, publicationName(bucket, inode)))
 }
 
-// Publication reads the policy of a directory with a valid bucket name. The error is fs.ErrNotExist if it has none.
-func (s State) Publication(bucket string, inode uint64) (Publication, error) {
-	return s.publication(publicationName(bucket, inode))
+// UnpublishFormerNames removes the policies that a bucket got under other names. They would hold again if it were
+// renamed back.
+func (s State) UnpublishFormerNames(bucket string, inode uint64) error {
+	all, err := s.Published()
+	for _, p := range all {
+		if p.Inode == inode && p.Bucket != bucket {
+			if failed := s.Unpublish(p.Bucket, inode); !errors.Is(failed, fs.ErrNotExist) {
+				audited := s.Audit("remove the policy of a renamed bucket", p.Bucket, dc.AuditResult(failed))
+				err = cmp.Or(err, failed, audited)
+			}
+		}
+	}
+	return err
 }
 
-func (s State) publication(name string) (p Publication, _ error) {
+// Publication reads the policy of a directory with a valid bucket name. The error is fs.ErrNotExist if it has none.
+func (s State) Publication(bucket string, inode uint64) (p Publication, _ error) {
+	name := publicationName(bucket, inode)
 	text, err := s.dir().Read(publicDir, name)
 	if err == nil && (json.Unmarshal(text, &p) != nil || publicationName(p.Bucket, p.Inode) != name) {
 		err = fmt.Errorf("%s is damaged; remove it", s.Path(publicDir, name))
@@ -70,14 +85,29 @@ func (s State) publication(name string) (p Publication, _ error) {
 	return p, err
 }
 
-// Publications lists the stored policies, also those whose buckets are gone.
-func (s State) Publications() (all []Publication, _ error) {
+// Published lists the stored policies without reading them, so each has only Bucket and Inode.
+func (s State) Published() (all []Publication, _ error) {
 	entries, err := os.ReadDir(s.Path(publicDir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
 	for _, e := range entries {
-		if p, err := s.publication(e.Name()); err == nil {
+		bucket, number, _ := strings.Cut(e.Name(), "@")
+		if inode, err := strconv.ParseUint(number, 10, 64); err == nil {
+			all = append(all, Publication{Bucket: bucket, Inode: inode})
+		}
+	}
+	return all, nil
+}
+
+// Publications reads the stored policies, also those whose buckets are gone.
+func (s State) Publications() (all []Publication, _ error) {
+	names, err := s.Published()
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range names {
+		if p, err := s.Publication(name.Bucket, name.Inode); err == nil {
 			all = append(all, p)
 		} else if !errors.Is(err, fs.ErrNotExist) {
 			return nil, err

@@ -49,7 +49,7 @@ func (s *store) GetBucketCors(ctx context.Context, bucket string) (rules []byte,
 	if http := ctx.(*fasthttp.RequestCtx); http.IsGet() && http.QueryArgs().Has("cors") {
 		err = s.serve(ctx, bucket, read)
 	} else {
-		r := &request{store: s, http: http, user: s.self, bucketName: bucket}
+		r := &request{store: s, http: http, user: s.unaudited(s.self), bucketName: bucket}
 		err = r.translate(r.run(read))
 	}
 	return rules, err
@@ -78,6 +78,9 @@ func (s *store) GetBucketAcl(ctx context.Context, in *s3.GetBucketAclInput) ([]b
 	}
 	if signerOf(http) != "" && operationOf(http).name == "PutBucketPolicy" {
 		setPolicyAside(http, *in.Bucket)
+	}
+	if signerOf(http) != "" && operationOf(http).selectors == "publicAccessBlock" {
+		http.SetUserValue(accessBlockKey{}, *in.Bucket)
 	}
 	if operationOf(http).target == onObject && http.Request.Header.Peek("X-Amz-Expected-Bucket-Owner") == nil {
 		return nil, nil

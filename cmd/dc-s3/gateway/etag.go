@@ -51,7 +51,7 @@ func (r *request) largeETag(o *object, stamp string) (string, error) {
 	}
 	if strings.HasPrefix(o.Stamp, fmt.Sprint(o.st.Size, " ")) {
 		o.unverified = o.ETag
-		r.store.verifier.start(*o, digest{opaque, stamp})
+		r.store.verifier.start(r.store, *o, digest{opaque, stamp})
 	}
 	return opaque, nil
 }
@@ -73,7 +73,7 @@ type verifier struct {
 
 // start stores result as the digest of o, with the ETag of its record if that fits the content. If it has too much to
 // do or fails, the next request starts it again.
-func (v *verifier) start(o object, result digest) {
+func (v *verifier) start(s *store, o object, result digest) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.pending[o.st.Ino] || len(v.pending) == maxVerifications {
@@ -86,7 +86,7 @@ func (v *verifier) start(o object, result digest) {
 	v.pending[o.st.Ino] = true
 	go func() {
 		v.running <- struct{}{}
-		o.verify(result)
+		o.verify(s, result)
 		<-v.running
 		v.mu.Lock()
 		defer v.mu.Unlock()
@@ -94,7 +94,7 @@ func (v *verifier) start(o object, result digest) {
 	}()
 }
 
-func (o *object) verify(result digest) {
+func (o *object) verify(s *store, result digest) {
 	defer lockThread()()
 	defer o.Close()
 	etag, err := o.hash()
@@ -102,7 +102,16 @@ func (o *object) verify(result digest) {
 		result.ETag = etag
 	}
 	if err == nil && o.unchanged(result.Stamp) {
-		_ = storeJSON(o.file, digestXattr, result)
+		s.storeDigest(o.file, result)
+	}
+}
+
+// storeDigest acts as the server, since the reader may not be allowed to write, and may be a stranger. If it fails, the
+// next request hashes again. The thread must be locked.
+func (s *store) storeDigest(f file, d digest) {
+	defer s.mustBecome(s.self)
+	if s.become(s.unaudited(s.self)) == nil {
+		_ = storeJSON(f, digestXattr, d)
 	}
 }
 
@@ -127,9 +136,7 @@ func (r *request) hashOnce(o *object, stamp string) (string, error) {
 		defer lockThread()()
 		etag, err := own.hash()
 		if err == nil && own.unchanged(stamp) {
-			// This thread has the server's ids, since the reader may not be allowed to write. If it fails, the next
-			// request hashes again.
-			_ = storeJSON(own.file, digestXattr, digest{etag, stamp})
+			r.store.storeDigest(own.file, digest{etag, stamp})
 		}
 		return etag, err
 	})

@@ -110,7 +110,11 @@ func (r *request) openStored(dir file, key string) (_ *object, err error) {
 	} else if err != nil {
 		return nil, err
 	}
-	if o.st, err = o.stat(""); err == nil && r.isPublic && mayBePlanted(o.st) {
+	if o.st, err = o.stat(""); err == nil && r.isPublic && mayBePlanted(dir, key, o.st) {
+		if r.reopened++; o.st.Nlink <= 1 && r.reopened < maxAttempts { // it may only have been replaced or changed
+			o.Close()
+			return r.openStored(dir, key)
+		}
 		err = unix.EPERM
 	} else if err == nil {
 		o.record, err = parseJSON[record](r.store.records.read(o.file, o.st))

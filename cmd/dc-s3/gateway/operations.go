@@ -64,6 +64,7 @@ var operations = []operation{
 	{"PutObjectLockConfiguration", "PUT", onBucket, "object-lock", "", checksumOptions},
 	{"PutBucketCors", "PUT", onBucket, "cors", "", checksumOptions},
 	{"PutBucketPolicy", "PUT", onBucket, "policy", "", checksumOptions},
+	{"PutPublicAccessBlock", "PUT", onBucket, "publicAccessBlock", "", checksumOptions},
 	{"PutBucketAcl", "PUT", onBucket, "acl", "", checksumOptions + grantOptions},
 	{"CreateBucket", "PUT", onBucket, "", "", checksumOptions + grantOptions +
 		"x-amz-object-ownership x-amz-bucket-object-lock-enabled x-amz-storage-class"},
@@ -71,6 +72,7 @@ var operations = []operation{
 	{"DeleteBucketTagging", "DELETE", onBucket, "tagging", "", ""},
 	{"DeleteBucketPolicy", "DELETE", onBucket, "policy", "", ""},
 	{"DeleteBucketCors", "DELETE", onBucket, "cors", "", ""},
+	{"DeletePublicAccessBlock", "DELETE", onBucket, "publicAccessBlock", "", ""},
 	{"DeleteBucket", "DELETE", onBucket, "", "", ""},
 	{"GetBucketLocation", "GET", onBucket, "location", "", ""},
 	{"GetBucketTagging", "GET", onBucket, "tagging", "", ""},
@@ -84,6 +86,7 @@ var operations = []operation{
 		"key-marker upload-id-marker max-uploads", ""},
 	{"ListObjectVersions", "GET", onBucket, "versions", pageParameters + "key-marker version-id-marker", ""},
 	{"GetBucketPolicyStatus", "GET", onBucket, "policyStatus", "", ""},
+	{"GetPublicAccessBlock", "GET", onBucket, "publicAccessBlock", "", ""},
 	{"ListObjectsV2", "GET", onBucket, "list-type", pageParameters + "continuation-token start-after fetch-owner", ""},
 	{"ListObjects", "GET", onBucket, "", pageParameters + "marker", ""},
 	{"DeleteObjects", "POST", onBucket, "delete", "", checksumOptions},

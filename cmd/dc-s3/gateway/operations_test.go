@@ -57,7 +57,7 @@ func (r *rig) contents() string {
 	r.must(filepath.WalkDir(buckets, func(path string, _ fs.DirEntry, _ error) error {
 		content, _ := os.ReadFile(path)
 		fmt.Fprintf(&all, "%s %q", filepath.Base(path), content)
-		for _, name := range []string{recordXattr, tagsXattr, corsXattr, uploadXattr} {
+		for _, name := range []string{recordXattr, tagsXattr, corsXattr, uploadXattr, accessBlockXattr} {
 			value := make([]byte, maxXattrBytes)
 			n, _ := unix.Getxattr(path, name, value)
 			fmt.Fprintf(&all, " %s", value[:max(n, 0)])
@@ -113,11 +113,12 @@ func call(ctx context.Context, operation reflect.Value, given map[string]any) er
 func TestEveryOperationOfTheSDKIsServedOrChangesNothing(t *testing.T) {
 	writes := strings.Fields(`AbortMultipartUpload CompleteMultipartUpload CopyObject CreateBucket CreateMultipartUpload
 		DeleteBucket DeleteBucketCors DeleteBucketTagging DeleteObject DeleteObjectTagging DeleteObjects PutBucketCors
-		PutBucketTagging PutObject PutObjectTagging UploadPart UploadPartCopy PutBucketPolicy DeleteBucketPolicy`)
+		PutBucketTagging PutObject PutObjectTagging UploadPart UploadPartCopy PutBucketPolicy DeleteBucketPolicy
+		PutPublicAccessBlock DeletePublicAccessBlock`)
 	reads := strings.Fields(`GetBucketAcl GetBucketCors GetBucketLocation GetBucketOwnershipControls GetBucketTagging
 		GetBucketVersioning GetObject GetObjectAttributes GetObjectTagging HeadBucket HeadObject ListBuckets
 		ListMultipartUploads ListObjectVersions ListObjects ListObjectsV2 ListParts GetBucketPolicy
-		GetBucketPolicyStatus`)
+		GetBucketPolicyStatus GetPublicAccessBlock`)
 	tagging := &types.Tagging{TagSet: []types.Tag{{Key: new("new"), Value: new("tag")}}}
 	const cors = "<CORSConfiguration><CORSRule><AllowedMethod>GET</AllowedMethod><AllowedOrigin>*</AllowedOrigin>" +
 		"</CORSRule></CORSConfiguration>"
@@ -134,6 +135,7 @@ func TestEveryOperationOfTheSDKIsServedOrChangesNothing(t *testing.T) {
 		id = r.want("200", "POST", "/k?uploads", "").UploadId
 		r.want("200", "PUT", "/k?partNumber=1&uploadId="+id, "part")
 		r.must(errors.Join(unix.Setxattr(r.path(""), tagsXattr, []byte(`{"a":"b"}`), 0),
+			unix.Setxattr(r.path(""), accessBlockXattr, []byte("{}"), 0),
 			unix.Setxattr(r.path(""), corsXattr, []byte(cors), 0)))
 		_, err := r.sdk().CreateBucket(t.Context(), &s3.CreateBucketInput{Bucket: new("empty")})
 		r.must(err)

@@ -29,7 +29,9 @@ var (
 	errNoPolicy = s3err.GetAPIError(s3err.ErrNoSuchBucketPolicy)
 	errNotOwner = apiError(http.StatusForbidden, "AccessDenied", "Only the owner of a bucket can manage its policy.")
 	errRootOwns = apiError(http.StatusForbidden, "AccessDenied",
-		"A bucket of root cannot be public, since root may read every file. Give it to another user with chown.")
+		"A bucket of root cannot be public, since root may read every file. Add a user (mkdir /dc/auth/users/USER), "+
+			"give it the bucket (chown -R UID /dc/data/s3/BUCKET, with the uid in the user's status), "+
+			"and send the policy with its key (dcctl s3 key USER).")
 	errForbidden = apiError(http.StatusForbidden, "AccessDenied",
 		"An administrator has forbidden public access in this cluster.")
 	errNotFinal = notImplemented("Bucket policies need `dcctl upgrade finalize`.")
@@ -66,10 +68,10 @@ func (r *request) newPublication(text []byte) (p s3state.Publication, _ error) {
 	switch {
 	case err != nil:
 		return p, err
+	case st.Uid == 0: // also for a user who writes in a directory that root has made
+		return p, errRootOwns
 	case int(st.Uid) != r.user.UID:
 		return p, errNotOwner
-	case st.Uid == 0:
-		return p, errRootOwns
 	}
 	g, err := parsePolicy(text, r.bucketName)
 	return s3state.Publication{
@@ -92,14 +94,19 @@ func (r *request) storePolicy(p s3state.Publication) error {
 	if err := cmp.Or(r.bucket.setXattr(policyXattr, []byte("1")), r.syncDir(r.bucket)); err != nil {
 		return err
 	}
-	return r.asServer(func() error { return r.store.state.Publish(p) })
+	return r.asServer(func() error {
+		if err := r.store.state.UnpublishFormerNames(p.Bucket, p.Inode); err != nil {
+			return err
+		}
+		return r.store.state.Publish(p)
+	})
 }
 
 // GetBucketPolicy is also versitygw's question whether to admit a request without a signature.
 func (s *store) GetBucketPolicy(ctx context.Context, bucket string) ([]byte, error) {
 	c := ctx.(*fasthttp.RequestCtx)
 	asked := operationOf(c).name
-	if signerOf(c) == "" && actionOf(c) != "" {
+	if signerOf(c) == "" && actionOf(c) != "" && c.Request.Header.ContentLength() <= 0 { // it would buffer a body
 		return standIn(bucket), nil
 	} else if signerOf(c) == "" || !listed("GetBucketPolicy GetBucketPolicyStatus", asked) {
 		return nil, errNoPolicy
@@ -131,7 +138,9 @@ func (s *store) DeleteBucketPolicy(ctx context.Context, bucket string) error {
 			r.auditOutcome("delete-bucket-policy", errNotOwner)
 			return errNotOwner
 		}
-		err = r.asServer(func() error { return s.state.Unpublish(bucket, st.Ino) })
+		err = r.asServer(func() error {
+			return cmp.Or(s.state.UnpublishFormerNames(bucket, st.Ino), s.state.Unpublish(bucket, st.Ino))
+		})
 		if errors.Is(err, fs.ErrNotExist) { // if that is because nothing is mounted, the sync fails
 			return r.syncDir(r.bucket)
 		}
@@ -168,13 +177,13 @@ func (s *store) sweepPolicies() error {
 		return err
 	}
 	defer buckets.Close()
-	all, err := s.state.Publications()
+	all, err := s.state.Published()
 	for _, p := range all {
 		if st, err := buckets.stat(p.Bucket); err != unix.ENOENT && (err != nil || st.Ino == p.Inode) {
 			continue
 		}
 		if s.state.Unpublish(p.Bucket, p.Inode) == nil { // or else another node, or the next sweep, removes it
-			err = cmp.Or(err, s.state.Audit("remove the policy of a former bucket of "+p.User, p.Bucket, "ok"))
+			err = cmp.Or(err, s.state.Audit("remove the policy of a former bucket", p.Bucket, "ok"))
 		}
 	}
 	return err

@@ -15,6 +15,7 @@ import (
 	"github.com/versity/versitygw/s3err"
 	"golang.org/x/sys/unix"
 
+	"missingos/srv/dc"
 	"missingos/srv/s3state"
 )
 
@@ -82,8 +83,8 @@ func (r *request) becomeOwner() error {
 	if err != nil || g[actionOf(r.http)] == nil {
 		return errDenied
 	}
-	r.user = owner
-	if err := r.store.become(owner); err != nil {
+	r.user = r.store.unaudited(owner)
+	if err := r.store.become(r.user); err != nil {
 		return err
 	}
 	// The server has opened the bucket, so this checks that the owner can reach it too.
@@ -94,6 +95,14 @@ func (r *request) becomeOwner() error {
 	}
 	r.grants = g
 	return nil
+}
+
+// unaudited gives ids with the same rights, whose refusals by /dc/auth/policy are left out of the audit.
+func (s *store) unaudited(u s3state.User) s3state.User {
+	if !s.lacksGID {
+		u.GID, u.Groups = dc.UnauditedGID, append([]int{u.GID}, u.Groups...)
+	}
+	return u
 }
 
 // publication gives the policy that the present owner has set for this very directory, and that user.
@@ -142,9 +151,18 @@ func (r *request) checkGranted(name string) error {
 }
 
 // mayBePlanted tells whether a file may be a private one of the owner, which somebody who cannot read it has linked
-// into the bucket.
-func mayBePlanted(st unix.Stat_t) bool {
-	return isRegular(st) && st.Nlink > 1 && st.Mode&unix.S_IROTH == 0
+// into the bucket. st is that of the open file. Its link may have been removed since, so the key must still name it.
+func mayBePlanted(dir file, key string, st unix.Stat_t) bool {
+	if !isRegular(st) || st.Mode&unix.S_IROTH != 0 {
+		return false
+	}
+	again, err := dir.open(key, unix.O_PATH)
+	if err != nil {
+		return true
+	}
+	defer again.Close()
+	now, err := again.stat("")
+	return err != nil || st.Nlink > 1 || now.Ino != st.Ino || now.Ctim != st.Ctim // a new link changes the ctime
 }
 
 // confinePage adds the headers of an anonymous reply. A bucket in the host name already has an origin of its own.

@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -196,6 +197,9 @@ func TestAPublicReadHasThePresentRightsOfTheOwner(t *testing.T) {
 	r.write("pub/roots", "secret")
 	r.must(os.Chmod(r.path("pub/roots"), 0o640))
 	r.anonymous("AccessDenied", "GET", "/pub/roots")
+	r.write("pub/groups", "hello")
+	r.must(errors.Join(os.Chown(r.path("pub/groups"), 0, ada), os.Chmod(r.path("pub/groups"), 0o640)))
+	r.anonymous("200", "GET", "/pub/groups")
 	for _, path := range []string{"pub/k", "pub", "", ".."} {
 		r.must(os.Chmod(r.path(path), 0o070))
 		r.anonymous("AccessDenied", "GET", "/pub/k")
@@ -234,4 +238,60 @@ func TestPublicReadsAreLoggedAsOneCount(t *testing.T) {
 			t.Errorf("the log has %q", got)
 		}
 	})
+}
+
+func TestAStrangerLearnsTheRegionAndNotWhetherABucketExists(t *testing.T) {
+	r := newRig(t)
+	for _, bucket := range []string{"", "-missing"} {
+		r.equal(r.anonymous("403", "HEAD", bucket).header.Get("X-Amz-Bucket-Region"), region)
+		for _, target := range []string{"", "/k", "?location", "?list-type=2&max-keys=x", "?publicAccessBlock"} {
+			r.anonymous("AccessDenied", "GET", bucket+target, "Origin: https://a.example")
+			r.anonymous("AccessDenied", "GET", bucket+target, "X-Amz-Expected-Bucket-Owner: 0")
+		}
+	}
+}
+
+func TestTheBodyOfAStrangerIsNotReadIntoMemory(t *testing.T) {
+	r := newRig(t)
+	req, err := http.NewRequest("GET", "https://"+r.address+"/bucket/k", strings.NewReader("body"))
+	r.must(err)
+	req.Header.Set("X-Amz-Content-Sha256", strings.Repeat("0", 64))
+	r.equal(r.send(req).Code, "AccessDenied") // and not that the sum differs
+}
+
+func TestAPolicyThatWasChangedUnderAnotherNameDoesNotComeBack(t *testing.T) {
+	for method, text := range map[string]string{
+		"DELETE": "", "PUT": strings.ReplaceAll(readPolicy("other"), ":bucket", ":bucket2"),
+	} {
+		r := newPublicRig(t)
+		r.must(os.Rename(r.path(""), r.path("../bucket2")))
+		r.want("204", method, "2?policy", text)
+		r.must(os.Rename(r.path("../bucket2"), r.path("")))
+		r.anonymous("AccessDenied", "GET", "/pub/k")
+	}
+}
+
+func TestADamagedPolicyDoesNotStopTheSweep(t *testing.T) {
+	r := newPublicRig(t)
+	r.must(os.WriteFile(r.state.Path("public", "a-bucket@1"), []byte("{"), 0o600))
+	r.must(os.RemoveAll(r.path("")))
+	r.must(newStore(r.state, slog.Default()).sweepPolicies())
+	left, err := r.state.Publications()
+	r.equal(fmt.Sprint(left, err), "[] <nil>")
+}
+
+func TestAPrivateFileStaysPlantedIfItsLinkIsRemovedAfterTheOpen(t *testing.T) {
+	r := newPublicRig(t)
+	r.must(errors.Join(os.Chmod(r.path("private/k"), 0o600), os.Chmod(r.path("pub/k"), 0o600)))
+	r.anonymous("200", "GET", "/pub/k")
+	r.must(os.Link(r.path("private/k"), r.path("pub/hard")))
+	dir, err := openPath(r.path("pub"), unix.O_PATH)
+	r.must(err)
+	defer dir.Close()
+	f, err := dir.open("hard", 0)
+	r.must(err)
+	defer f.Close()
+	r.must(os.Remove(r.path("pub/hard")))
+	st, err := f.stat("")
+	r.equal(fmt.Sprint(mayBePlanted(dir, "hard", st), err), "true <nil>")
 }

@@ -37,6 +37,7 @@ type store struct {
 	records  recordCache
 	creates  createFiles
 
+	lacksGID      bool // dc.UnauditedGID, as in a user namespace that does not map it
 	owners        ownerCache
 	publicReads   readCounter
 	publicFailure atomic.Int64 // when a public request last failed, in Unix seconds
@@ -59,6 +60,9 @@ func newStore(state s3state.State, log *slog.Logger) *store {
 	for i := range s.locks {
 		s.locks[i] = make(chan struct{}, 1)
 	}
+	defer lockThread()()
+	defer s.mustBecome(s.self)
+	s.lacksGID = s.become(s.unaudited(s.self)) != nil
 	return s
 }
 
@@ -74,6 +78,7 @@ type request struct {
 	made       []string // the directories that it has created, in that order
 	isPublic   bool     // only the bucket's policy allows it
 	grants     grants   // of that policy
+	reopened   int      // how often mayBePlanted has said yes
 }
 
 // serve runs do as the user who signed the request. Unless bucket is empty, it opens that first. A read that has no

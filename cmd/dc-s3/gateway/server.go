@@ -147,8 +147,12 @@ func (s *Server) aroundRequest(c fiber.Ctx) error {
 	defer endProgress(c.RequestCtx())
 	err := c.Next()
 	addPartsCount(c.RequestCtx())
+	s.store.serveAccessBlock(c)
 	if utils.ContextKeyPublicBucket.IsSet(c) {
 		confinePage(c.Response(), bucket != "")
+		if operationOf(c.RequestCtx()).name == "HeadBucket" { // SDKs look for the region so, also in a refusal
+			c.Set("X-Amz-Bucket-Region", region)
+		}
 	}
 	if bucket != "" && c.RequestCtx().IsPost() {
 		correctLocation(c, bucket)
