@@ -169,8 +169,10 @@ func (b *imageBuild) spec(ctx context.Context) ([]byte, error) {
 	// The plan counts the nodes by what they lack. One that is only short of something will do later.
 	why, unplaced := strings.CutPrefix(answer, "task 0: of ")
 	if unplaced && !strings.Contains(why, " short of ") && !strings.Contains(why, " reserved for ") {
-		return nil, fmt.Errorf("no node can build images: of %s\nA node needs the package buildah, and dcd run "+
-			"--nested-containers; see dc-images(7)", strings.TrimSpace(why))
+		if why = strings.TrimSpace(why); strings.Contains(why, "buildah") || strings.Contains(why, "nested") {
+			why += "\nA node needs the package buildah, and dcd run --nested-containers; see dc-images(7)"
+		}
+		return nil, fmt.Errorf("no node can build images: of %s", why)
 	}
 	return text, err
 }
@@ -236,6 +238,11 @@ func (b *imageBuild) run(ctx context.Context) (*pull.Image, error) {
 	defer b.removeJob(dir)
 	if err := b.awaitStart(ctx, dir); err != nil {
 		return nil, err
+	}
+	if b.request.NoCache { // earlier images may have the steps that it replaces
+		if err := os.RemoveAll(string(b.store.buildResults())); err != nil {
+			return nil, err
+		}
 	}
 	result, err := b.talk(ctx, dir)
 	if err != nil {

@@ -57,7 +57,8 @@ func runBuildah(ctx context.Context, r *Request, need func(reference string) dig
 	go func() { _ = server.Serve(l) }() // Buildah reports a server that has ended
 
 	files := map[string][]byte{
-		"Dockerfile": r.Dockerfile, "registries.conf": registriesConf(r), "auth.json": g.authFile(), "ignore": nil,
+		"registries.conf": registriesConf(r), "auth.json": g.authFile(), "ignore": nil,
+		"Dockerfile":   markArguments(string(r.Dockerfile), r.Args),
 		"storage.conf": []byte("[storage]\ndriver = \"overlay\"\n"),
 		"policy.json":  []byte(`{"default": [{"type": "insecureAcceptAnything"}]}`),
 	}
@@ -73,9 +74,17 @@ func runBuildah(ctx context.Context, r *Request, need func(reference string) dig
 		fmt.Fprintln(os.Stderr, "dcctl: warning: all steps run again, because of RUN --mount=type=bind; use COPY")
 		r.NoCache = true
 	}
-	cmd := buildah(ctx, r.arguments()...)
-	cmd.Stdout = os.Stderr
-	if err := cmd.Run(); err != nil {
+	run := func() error {
+		cmd := buildah(ctx, r.arguments()...)
+		cmd.Stdout = os.Stderr
+		return cmd.Run()
+	}
+	if err = run(); err == nil && !r.NoCache && g.defeatsCache.Load() {
+		fmt.Fprintln(os.Stderr, "dcctl: warning: all steps run again, because of ONBUILD in a base image")
+		r.NoCache = true
+		err = run()
+	}
+	if err != nil {
 		return "", fmt.Errorf("the build has failed (buildah: %w)", err)
 	}
 	id, err := os.ReadFile(memoryDir + "/id")

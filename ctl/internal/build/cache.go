@@ -2,12 +2,14 @@ package build
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -46,7 +48,26 @@ func openCache() error {
 	mount("proc", "/proc")
 	mount("tmpfs", memoryDir)
 	mount("tmpfs", containersDir)
-	return err
+	return errors.Join(err, putNewestFirst(storageDir+"/overlay-images/images.json"))
+}
+
+// putNewestFirst sorts Buildah's list of images. It takes the first that matches a step, and would otherwise go back to
+// the layers that --no-cache has replaced.
+func putNewestFirst(list string) error {
+	var images []map[string]json.RawMessage
+	if text, _ := os.ReadFile(list); json.Unmarshal(text, &images) != nil {
+		return nil // there is none yet, or Buildah reports it
+	}
+	created := func(image map[string]json.RawMessage) (t time.Time) {
+		_ = t.UnmarshalJSON(image["created"]) // one without a time comes last
+		return t
+	}
+	slices.SortStableFunc(images, func(a, b map[string]json.RawMessage) int { return created(b).Compare(created(a)) })
+	text, _ := json.Marshal(images) // it was JSON
+	if err := os.WriteFile(list+".new", text, 0o600); err != nil {
+		return err
+	}
+	return os.Rename(list+".new", list)
 }
 
 // emptyCache keeps inUseFile, since it may be interrupted.

@@ -84,6 +84,7 @@ func TestBadSourcesAreNamed(t *testing.T) {
 		"is not a directory":    {Context: "https://git.example/app.git"},
 		"Dockerfile: no such":   {Context: dir},
 		"MaxDockerfileBytes":    {Context: dir, Dockerfile: dir + "/large"},
+		"the Dockerfile has":    {Context: dir, Inline: strings.Repeat("x", MaxDockerfileBytes+1)},
 		"MaxSecretBytes":        {Context: dir + "/ok", Secrets: []Secret{{ID: "a", File: dir + "/large"}}},
 		"cannot be the id":      {Context: dir + "/ok", Secrets: []Secret{{ID: "a,src=/etc/passwd"}}},
 		".dockerignore: syntax": {Context: dir + "/bad", Inline: "FROM scratch"},

@@ -17,6 +17,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -54,6 +55,8 @@ type registry struct {
 	store    pull.Store
 	uploads  string // a directory
 	password string // RUN has the same loopback
+
+	defeatsCache atomic.Bool // a base image has an ONBUILD that Buildah's cache may get wrong
 
 	mu     sync.Mutex
 	need   func(reference string) digest.Digest
@@ -120,6 +123,7 @@ func (g *registry) get(w http.ResponseWriter, r *http.Request) error {
 		if err != nil {
 			return err
 		}
+		g.noteTriggers(m.Config.Digest)
 		w.Header().Set("Content-Type", m.MediaType)
 	}
 	f, err := g.store.OpenBlob(d)
@@ -130,6 +134,20 @@ func (g *registry) get(w http.ResponseWriter, r *http.Request) error {
 	w.Header().Set("Docker-Content-Digest", d.String())
 	http.ServeContent(w, r, "", time.Time{}, f)
 	return nil
+}
+
+// noteTriggers looks for what hasBindMount and markArguments cannot see in the Dockerfile.
+func (g *registry) noteTriggers(config digest.Digest) {
+	f, err := g.store.OpenBlob(config)
+	if err != nil {
+		return // an index has none
+	}
+	defer f.Close()
+	var image struct{ Config struct{ OnBuild []string } }
+	_ = json.NewDecoder(f).Decode(&image) // Buildah reports it
+	if text := strings.Join(image.Config.OnBuild, "\n"); hasBindMount([]byte(text)) || variable.MatchString(text) {
+		g.defeatsCache.Store(true)
+	}
 }
 
 // manifest also reads an index, which has no config.

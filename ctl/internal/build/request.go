@@ -76,6 +76,9 @@ func (s *Source) Read() (r *Request, err error) {
 	if info, err := os.Stat(s.Context); err != nil || !info.IsDir() {
 		return nil, fmt.Errorf("the context %s is not a directory; URLs and archives are not supported", s.Context)
 	}
+	if len(s.Inline) > MaxDockerfileBytes {
+		return nil, fmt.Errorf("the Dockerfile has more than %d KiB (MaxDockerfileBytes)", MaxDockerfileBytes/dc.KiB)
+	}
 	file := s.Dockerfile
 	if s.Inline == "" {
 		if file == "" {
