@@ -14,7 +14,6 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"missingos/ctl/internal/pull"
 	"missingos/srv/dc/lazyregexp"
 )
 
@@ -45,9 +44,8 @@ func buildah(ctx context.Context, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// runBuildah builds an image and copies it to the store. need returns "" for an image that cannot be pulled.
-func runBuildah(ctx context.Context, r *Request, need func(reference string) digest.Digest) (digest.Digest, error) {
-	g := newRegistry(pull.Store(r.Store), need)
+// runBuildah builds an image and copies it to the registry's store.
+func runBuildah(ctx context.Context, r *Request, g *registry) (digest.Digest, error) {
 	l, err := net.Listen("tcp", registryAddress)
 	if err != nil {
 		return "", err

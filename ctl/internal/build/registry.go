@@ -57,6 +57,7 @@ type registry struct {
 	password string // RUN has the same loopback
 
 	defeatsCache atomic.Bool // a base image has an ONBUILD that Buildah's cache may get wrong
+	baseAdds     atomic.Bool // one has an ONBUILD ADD
 
 	mu     sync.Mutex
 	need   func(reference string) digest.Digest
@@ -64,6 +65,7 @@ type registry struct {
 	failed error // the last write to the store that has failed
 }
 
+// newRegistry takes a need that returns "" for an image that cannot be pulled.
 func newRegistry(store pull.Store, need func(reference string) digest.Digest) *registry {
 	g := &registry{
 		ServeMux: http.NewServeMux(), store: store, uploads: os.TempDir(), password: rand.Text(), need: need,
@@ -136,7 +138,7 @@ func (g *registry) get(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-// noteTriggers looks for what hasBindMount and markArguments cannot see in the Dockerfile.
+// noteTriggers looks for what hasBindMount, markArguments and Results.Find cannot see in the Dockerfile.
 func (g *registry) noteTriggers(config digest.Digest) {
 	f, err := g.store.OpenBlob(config)
 	if err != nil {
@@ -145,8 +147,12 @@ func (g *registry) noteTriggers(config digest.Digest) {
 	defer f.Close()
 	var image struct{ Config struct{ OnBuild []string } }
 	_ = json.NewDecoder(f).Decode(&image) // Buildah reports it
-	if text := strings.Join(image.Config.OnBuild, "\n"); hasBindMount([]byte(text)) || variable.MatchString(text) {
+	text := strings.Join(image.Config.OnBuild, "\n")
+	if hasBindMount([]byte(text)) || variable.MatchString(text) {
 		g.defeatsCache.Store(true)
+	}
+	if mayDownload.MatchString(text) {
+		g.baseAdds.Store(true)
 	}
 }
 

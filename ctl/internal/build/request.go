@@ -60,11 +60,13 @@ type Request struct {
 	arch    string
 }
 
-// A report is a message of the task. It has one of its fields.
+// A report is a message of the task. It has one of the first three fields.
 type report struct {
 	Need  string        `json:",omitempty"` // the reference of a base image
 	Built digest.Digest `json:",omitempty"`
 	Error string        `json:",omitempty"`
+
+	BaseAdds bool `json:",omitempty"` // with Built: a base image has an ONBUILD ADD
 }
 
 // An answer follows a report with Need. It has no digest if the pull has failed.
@@ -152,7 +154,7 @@ func (r *Request) Run(
 		case err != nil:
 			return nil, ErrCutOff
 		case got.Built != "":
-			result.Built = got.Built
+			result.Built, result.baseAdds = got.Built, got.BaseAdds
 			return result, got.Built.Validate()
 		case got.Need == "":
 			return nil, cmp.Or(pullErr, errors.New(got.Error))

@@ -27,6 +27,8 @@ type Result struct {
 	Inputs string                   // a digest of the request and the context, with the times of its files
 	Bases  map[string]digest.Digest // by reference
 	Built  digest.Digest
+
+	baseAdds bool // as in a report; such a result is not kept
 }
 
 // Results is the path of a user's latest results. One that is missing or damaged only costs time.
@@ -59,6 +61,9 @@ func (file Results) Find(ctx context.Context, r *Request) *Result {
 
 // Add needs the lock of the user's builds.
 func (file Results) Add(result *Result) {
+	if result.baseAdds {
+		return
+	}
 	all := slices.DeleteFunc(file.read(), func(e Result) bool { return e.Inputs == result.Inputs })
 	text, _ := json.Marshal(append(all[max(0, len(all)-maxResults+1):], *result)) // it has only text
 	if os.WriteFile(string(file), text, 0o600) != nil {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"missingos/ctl/internal/pull"
 	"missingos/scheduler/driver/tools"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc/retry"
@@ -140,7 +141,7 @@ func serveCaller(ctx context.Context) error {
 			answers <- a
 		}
 	}()
-	built, err := runBuildah(ctx, &r, func(reference string) digest.Digest {
+	g := newRegistry(pull.Store(r.Store), func(reference string) digest.Digest {
 		_ = reports.Encode(report{Need: reference}) // the input ends too
 		select {
 		case a := <-answers:
@@ -149,7 +150,8 @@ func serveCaller(ctx context.Context) error {
 			return ""
 		}
 	})
-	result := report{Built: built}
+	built, err := runBuildah(ctx, &r, g)
+	result := report{Built: built, BaseAdds: g.baseAdds.Load()}
 	if err != nil {
 		result = report{Error: err.Error()}
 	}
