@@ -5,8 +5,8 @@ import (
 	"missingos/srv/dc/work"
 )
 
-// Principal returns who the task is in /dc, confined to the mounts of its spec. It is for requests that the daemon makes
-// for the task, which do not pass through the task's own tree.
+// Principal returns who the task is in /dc, confined to the mounts of its spec. It is for requests that the daemon
+// makes for the task, which do not pass through the task's own tree.
 func (t *Task) Principal() dc.Principal {
 	var via dc.Delegation
 	if t.Via != nil {
