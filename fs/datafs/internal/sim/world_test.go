@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -129,6 +130,7 @@ func (w *world) withFaults(d *dice, victims ...dc.NodeID) {
 	stuck.Stop()
 	stop()
 	faults.Wait()
+	synctest.Wait() // a background flush that has met the last fault must add its late request first
 	w.late.Wait()
 	time.Sleep(recovery)
 }
