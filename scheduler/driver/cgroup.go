@@ -192,8 +192,11 @@ func set(dir, file string, value any) error {
 		return err
 	}
 	defer unix.Close(fd)
-	_, err = unix.Write(fd, fmt.Append(nil, value))
-	return err
+	for { // v1 refuses a limit of memory while a signal is pending, also one of Go's runtime
+		if _, err = unix.Write(fd, fmt.Append(nil, value)); err != unix.EINTR {
+			return err
+		}
+	}
 }
 
 // get reads the number after a key in a file; 0 if there is none.
