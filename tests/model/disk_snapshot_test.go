@@ -40,6 +40,14 @@ func startDiskSnapshot(w *world) workload {
 	run("second")
 	w.await(subject, func() error { return writeFile(w.mount(1)+dir+"/log", os.O_CREATE, "") })
 	w.await(subject, func() error { return writeFile(w.mount(1)+"/jobs/new", 0, snapshotReaderJob) })
+	// A job that only waits keeps its snapshot unless following its source is slow, as it can be under this load.
+	w.await(subject, func() error {
+		reads, err := countSnapshotReads(w.mount(1) + dir)
+		if err == nil && reads == 0 {
+			return fmt.Errorf("no task has read the snapshot: %w", errNotYet)
+		}
+		return err
+	})
 	w.spawn(subject, time.Second, func(c *client) error {
 		if err := control(c.mount(c.node())+dir+"/disk", "drop-snapshot first"); err == nil {
 			return errors.New("the snapshot was dropped under its readers")
