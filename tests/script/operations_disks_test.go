@@ -12,6 +12,6 @@ func TestOperationsGuideOnDisksAndRollback(t *testing.T) {
 	}
 	t.Parallel()
 	c := up(t, 10*time.Second)
-	followGuide(t, c, "../../docs/maintenance.md#Use several disks", "DISK="+filepath.Join(c.Dir, "disk1"))
+	followGuide(t, c, "../../docs/maintenance.md#Use several drives", "DISK="+filepath.Join(c.Dir, "disk1"))
 	followGuide(t, c, "../../docs/backups.md#Roll a directory back")
 }

@@ -12,5 +12,5 @@ func TestOperationsGuideOnHealthAndUsage(t *testing.T) {
 	t.Parallel()
 	c := up(t, 40*time.Second)
 	followGuide(t, c, "../../docs/monitoring.md#Find out what is wrong")
-	followGuide(t, c, "../../docs/monitoring.md#See who fills the disks")
+	followGuide(t, c, "../../docs/monitoring.md#See who fills the drives")
 }

@@ -81,7 +81,7 @@ func (r *request) options() []option {
 			r.diskMiB, err = parseMiB(v)
 			return err
 		}},
-		{"volume", 0, "TARGET=SOURCE[:OPTION...]", "a volume, as in dc-jobs; may be repeated", r.addVolume},
+		{"volume", 0, "TARGET=SOURCE[:OPTION...]", "a volume, as in dc-volumes(7); may be repeated", r.addVolume},
 		{"exclusive", 0, "[user]", "take all cores and GPUs of each node", setFlag(&r.exclusive)},
 		{"nodelist", 'w', "NODES", "use these nodes", setHosts(&r.nodelist)},
 		{"exclude", 'x', "NODES", "do not use these nodes", setHosts(&r.exclude)},
