@@ -10,7 +10,7 @@ BUILD_FLAGS := -trimpath -gcflags=all=-dwarf=false '-toolexec=env GOGC=off GOMEM
 export GOFLAGS := $(BUILD_FLAGS) $(subst $(BUILD_FLAGS),,$(shell PATH='$(PATH)' $(GO) env GOFLAGS 2>/dev/null))
 # Property tests use one seed, so a commit always gets the same verdict. The long tests use a random seed.
 export RAPID_SEED ?= 1
-test-long: export RAPID_SEED = 0
+long-%: export RAPID_SEED = 0
 lint: export GOGC ?= 300
 # Lint runs vet. Results are not cached, because the cache does not see the programs that a test builds or runs.
 # Tests that run make must not inherit the options of this one. Parallel tests mostly wait, so four run at once.
@@ -57,21 +57,24 @@ list = $(shell PATH='$(PATH)' $(GO) list $1)
 QUICK_PARTS := test-core test-sim test-tour
 PARTS := test-packages test-s3 test-race test-daemons test-script test-keys test-quiet
 QUICK_SCRIPTS := ^TestGuides$$/^README.md$$|^TestFaults$$/^leader$$
+# The parts of `make test-long` that can run side by side.
+LONG_PARTS := long-compute long-scripts long-survive soak-disk-life long-daemons long-packages long-software
 # What a release needs, with the cheap steps first.
 RELEASE_STEPS := lint test demo test-all:SHARD=1/3 test-all:SHARD=2/3 test-all:SHARD=3/3 test-package test-hosts
-RELEASE_STEPS += fuzz:FOR=$(FOR) soak:FOR=$(FOR) soak-overwrite:FOR=$(FOR) soak-disk-life test-long
+RELEASE_STEPS += fuzz:FOR=$(FOR) soak:FOR=$(FOR) soak-overwrite:FOR=$(FOR) long-alone $(LONG_PARTS) long-race
 LONG_TEST := env DC_LONG=1 $(TEST) -tags long -timeout 120m
 LONG_COMPUTE := missingos/tests/sim missingos/storage/machine/data
-# Results are printed in this order, so a failure of the scripts does not wait for the end of the histories.
-LONG_DAEMONS := $(addprefix missingos/tests/,script chaos backup kafka etcd plain survive model linear upgrade)
+LONG_DAEMONS := $(addprefix missingos/tests/,chaos backup kafka etcd plain model linear upgrade)
 # The first keeps 3,000 replicas on one machine, whose elections do not settle while other tests take the processors.
 LONG_ALONE := missingos/tests/bench/groups missingos/tests/trips
+LONG_NAMED := $(LONG_ALONE) $(LONG_COMPUTE) $(LONG_DAEMONS) missingos/tests/script missingos/tests/survive
+DISK_LIFE := ^TestADiskKeepsItsFilesThroughItsLife$$
 
 .DEFAULT_GOAL := help
 .PHONY: help deps build build-node up down demo check test test-all stress race test-long lint gen timed
 .PHONY: $(QUICK_PARTS) $(PARTS) test-gate fuzz release-check
-.PHONY: deps-mount long-compute long-daemons long-packages api-baseline compat-fixture restart-fixture
-.PHONY: soak soak-overwrite soak-coding soak-size soak-disk soak-disk-life
+.PHONY: deps-mount deps-long long-alone $(LONG_PARTS) long-race api-baseline compat-fixture restart-fixture
+.PHONY: soak soak-overwrite soak-coding soak-size soak-disk
 .PHONY: share install uninstall package test-package test-hosts
 .PHONY: bench bench-cell bench-groups bench-scale bench-size bench-peers clean
 
@@ -88,6 +91,9 @@ deps: ## install what a fresh machine lacks (fuse3 and the tools that the tests 
 
 deps-mount:
 	@tests/tools/deps mount
+
+deps-long:
+	@tests/tools/deps long
 
 build-node:
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/...
@@ -210,11 +216,9 @@ test-keys: timed
 test-quiet: timed
 	$(PART) -p 1
 
-test-long: build ## every test with its long schedule and new seeds, and programs that people run
-	@tests/tools/deps long
-	$(LONG_TEST) -p 1 $(LONG_ALONE)
-	@$(MAKE) --no-print-directory --keep-going -j3 long-compute long-daemons long-packages
-	@$(MAKE) --no-print-directory race DC_TESTS=long
+test-long: long-alone ## every test with its long schedule and new seeds, and programs that people run
+	@$(MAKE) --no-print-directory --keep-going -j3 $(LONG_PARTS)
+	@$(MAKE) --no-print-directory long-race
 
 soak: deps ## the model test with new seeds, for as long as FOR says (needs root)
 	@[ "$$(id -u)" = 0 ] || { echo "make soak needs root" >&2; exit 1; }
@@ -232,24 +236,38 @@ soak-disk: build ## ten minutes of writes to disks while nearly all of this mach
 
 soak-disk-life: deps ## 30 seeds of a disk's stops, crashes, growth, copies and restores, against a model (needs root)
 	@[ "$$(id -u)" = 0 ] || { echo "make soak-disk-life needs root" >&2; exit 1; }
-	$(LONG_TEST) -v ./tests/survive -run '^TestADiskKeepsItsFilesThroughItsLife$$'
+	$(LONG_TEST) -v ./tests/survive -run '$(DISK_LIFE)'
 
 soak-size: deps ## a cluster with FILES and MEGABYTES loses a disk, replaces a node and gains one (needs root)
 	@[ "$$(id -u)" = 0 ] || { echo "make soak-size needs root" >&2; exit 1; }
 	$(TEST) -v -timeout 0 ./tests/size -files $(FILES) -megabytes $(MEGABYTES)
 
+long-alone: deps-long build
+	$(LONG_TEST) -p 1 $(LONG_ALONE)
+
 # These only compute, so they take the processor time that the others leave.
 long-compute:
 	nice -n 19 $(LONG_TEST) $(LONG_COMPUTE)
 
-long-daemons:
-	$(LONG_TEST) -p 2 -failfast $(LONG_DAEMONS)
+long-scripts: deps-long build
+	$(LONG_TEST) -v ./tests/script
 
-long-packages:
-	$(LONG_TEST) $(filter-out $(LONG_ALONE) $(LONG_COMPUTE) $(LONG_DAEMONS),$(call list,-tags long ./...))
-	DC_TEST_GROUPS=3 $(TEST) ./fs/datafs
+long-survive: deps-long build
+	$(LONG_TEST) -v ./tests/survive -skip '$(DISK_LIFE)'
+
+long-daemons: deps-long build
+	$(LONG_TEST) -p 2 $(LONG_DAEMONS)
+
+long-packages: deps-long build
+	$(LONG_TEST) $(filter-out $(LONG_NAMED),$(call list,-tags long ./...))
+	DC_TEST_GROUPS=3 $(TEST) -timeout 60m ./fs/datafs
 	cd cmd/dc-s3 && $(LONG_TEST) ./...
+
+long-software: deps-long build
 	tests/software/run bin
+
+long-race: deps-long
+	@$(MAKE) --no-print-directory race DC_TESTS=long
 
 # gofumpt walks the directories, so it also sees untracked files and the module in tests/bench/peers. It skips generated
 # files. No file is excluded by the tag "long", so one pass with that tag checks them all.
