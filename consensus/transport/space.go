@@ -13,7 +13,7 @@ import (
 
 // A follower whose disk is full takes entries only while its group cannot commit without it. Each answer tells the
 // leader about the follower's disk, and each request tells the follower whether it is needed. See
-// docs/design/consensus.md#full-disks.
+// docs/design/consensus.md#full-drives.
 
 const (
 	// backlogShare is the part of its usable bytes that a full follower may need to catch up. An entry is written to

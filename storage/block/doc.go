@@ -16,7 +16,7 @@
 // can be trusted: the store refuses everything and calls Config.Fatal.
 //
 // A [Set] joins the store in the node's directory with those on further disks, and outlives the loss of any of those.
-// See docs/design/blocks.md#several-disks.
+// See docs/design/blocks.md#several-drives.
 //
 // Lock order: checkpointMu before syncMu; those, growMu, extentMu or a decoded's mu before mu or the file cache's mu;
 // markMu alone. No I/O is done under mu or the file cache's mu, and no pass over the index.
