@@ -25,7 +25,7 @@ func clusterCommands() []*Command {
 	return []*Command{
 		{
 			Noun:  "status",
-			Short: "show nodes, groups, leaders, replica health and disk space",
+			Short: "show nodes, groups, leaders, replica health and free space",
 			Long: "Asks a node of this machine over its admin socket. Without a quorum it shows the last state " +
 				"that the node knew, and says so. It lists running nodes that another node cannot reach or finds " +
 				"very slow, and services and cron jobs that keep failing. It ends with the alerts, which do not " +

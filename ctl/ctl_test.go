@@ -115,6 +115,9 @@ func TestEveryCommandHasHelpThatSaysHow(t *testing.T) {
 		if strings.HasSuffix(c.Short, ".") {
 			t.Errorf("%s: the short text ends in a full stop", c.Name())
 		}
+		if c.Exits != "" && !strings.HasPrefix(c.Exits, ", ") && !strings.HasPrefix(c.Exits, "; ") {
+			t.Errorf("%s: the exit statuses do not continue the common ones: %q", c.Name(), c.Exits)
+		}
 	}
 }
 

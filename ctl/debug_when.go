@@ -30,7 +30,7 @@ func debugWhen() *Command {
 With plain tools: echo exit >> /dc/debug/JOB/when`,
 		Example: "dcctl debug when web log 'timeout|refused'\ndcctl debug when --wait web exit\n" +
 			"dcctl debug when --clear web",
-		Exits: "3: with --wait, the job has ended",
+		Exits: ", 3 the job has ended (with --wait)",
 		Flags: func(fs *flag.FlagSet) any {
 			o := &whenOptions{}
 			fs.BoolVar(&o.clear, "clear", false, "first remove all breakpoints of the job")

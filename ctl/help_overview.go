@@ -12,7 +12,7 @@ var commonCommands = []struct{ name, summary string }{
 	{"demo", "run a job on a local cluster, and kill a node meanwhile"},
 	{"local up", "start a cluster on this machine"},
 	{"local down", "stop that cluster, and keep its data"},
-	{"status", "show nodes, replica health and disk space"},
+	{"status", "show nodes, replica health and free space"},
 	{"doctor", "check the machines and the cluster"},
 	{"alerts", "show what is wrong now, and what to do about it"},
 	{"why", "explain your last error from a file under /dc"},

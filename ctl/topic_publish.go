@@ -70,7 +70,7 @@ func (e envelope) produce(env *Env, topic string, out io.Writer, values ...[]byt
 func topicPublish() *Command {
 	return &Command{
 		Noun: "topic", Verb: "publish", Args: "TOPIC [MESSAGE]", Short: "publish one message, or each line of standard input",
-		Long: "Returns when the messages are on disk on a majority of the replicas. With --json, it prints " +
+		Long: "Returns when the messages are stored by a majority of the replicas. With --json, it prints " +
 			"their offsets.\n" +
 			"With plain tools: echo MESSAGE >> /dc/topics/TOPIC/log, or write to .dc/produce",
 		Example: "dcctl topic publish orders 'order 1' --key ada --id order-1\ndcctl topic publish orders < orders.txt",
