@@ -172,7 +172,7 @@ const (
 
 // Limits of the txn files.
 const (
-	MaxKVPrepared = 1024 // transactions over several groups that have locked rows in one group
+	MaxKVPrepared = 1024 // transactions over several groups that have locked rows in one group; further ones wait
 
 	MaxKVHold         = 2 * time.Second // for which one read delays those of a table
 	MaxKVTxnReadBytes = 2 * MiB         // values that one transaction of a table gets

@@ -5,7 +5,7 @@ import "time"
 // Umask is the umask that the process must have.
 const Umask = 0o022
 
-// These are listed in docs/man/dc-s3.md.
+// Those that a client can reach are listed in docs/man/dc-s3.md.
 const (
 	maxConnections   = 1024
 	maxRequests      = 256 // each has a thread

@@ -69,7 +69,7 @@ func (h Holder) PayloadBytes() int {
 	return (h.BlockBytes + row - 1) / row * pieceAlign
 }
 
-// Codable tells whether an id has room for the tag of a piece.
+// Codable tells whether an id has room for the tag of a piece. A block without that room keeps its copies.
 func (b BlockID) Codable() bool { return b.Node>>idTagShift == 0 }
 
 // Whole gives the block that a store's record is a copy or a piece of.
