@@ -1,7 +1,7 @@
 // Package fs is the mount: the root of /dc and the way of a kernel request to the tree that answers it.
 //
 // Concepts:
-//   - The root directory lists the trees it was given (data, kv, topics, lock, jobs, nodes) and has a hidden `.dc` with
+//   - The root directory lists the trees it was given, such as data, kv and jobs, and has a hidden `.dc` with
 //     errors, whoami, stat, stat.json and ctl.
 //   - Two servers share one FUSE connection and are told apart by node id: ids with [synth.IDBit], and the root's, are
 //     synthetic files (fs/synth); all others are inode numbers of the cluster filesystem (fs/datafs), whose root is [DataRoot].

@@ -3,6 +3,6 @@
 //
 // Concepts defined here: [Transport] (a node's end of all connections), [Lane] (one group's raft.Transport over it).
 //
-// Server ids and addresses of Raft are node ids ("n3"); where a node really is, the dialer knows.
+// Addresses of Raft are node ids ("n3"), and [ServerID] adds the incarnation. The dialer knows where a node really is.
 // Lock order: Transport.mu is a leaf, never held across a call.
 package transport

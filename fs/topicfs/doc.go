@@ -1,7 +1,7 @@
-// Package topicfs is the room /dc/topics: topics as directories, their logs as files that are appended to and followed,
+// Package topicfs is the tree /dc/topics: topics as directories, their logs as files that are appended to and followed,
 // consumer groups as directories whose `next` gives each reader the next message.
 //
-// Concepts: see INTERFACE.md (docs/man) for the files and storage/machine/topic for topic, message, offset and lease.
+// Concepts: see docs/man/dc-topics.md for the files and storage/machine/topic for topic, message, offset and lease.
 //
 // Lines and writes. A message is a line, unless the topic has another framing. When a write(2) to `log` returns, every
 // line that it has completed is committed. unfinished.go decides when a last line without a newline ends: with the
