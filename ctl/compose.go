@@ -141,9 +141,7 @@ func composeVerb(
 }
 
 func addComposeSource(fs *flag.FlagSet, src *compose.Source) {
-	repeated := func(name string, list *[]string, usage string) {
-		fs.Func(name, usage, func(v string) error { *list = append(*list, v); return nil })
-	}
+	repeated := func(name string, list *[]string, usage string) { fs.Func(name, usage, appendTo(list)) }
 	repeated("file", &src.Files, "read this Compose `file` instead of compose.yaml; may be repeated")
 	if fs.Lookup("f") == nil {
 		repeated("f", &src.Files, "the same as --`file`")
