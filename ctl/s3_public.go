@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"missingos/srv/dc"
 	"missingos/srv/s3state"
 )
@@ -73,10 +75,15 @@ func (c s3Call) printPublic() error {
 	}
 	t := &table{columns: []string{"bucket", "user", "state", "set", "grants"}}
 	for _, p := range all {
-		info, err := os.Lstat(c.path(s3state.Buckets + "/" + p.Bucket))
+		bucket := c.path(s3state.Buckets + "/" + p.Bucket)
+		info, err := os.Lstat(bucket)
 		if errors.Is(err, fs.ErrNotExist) || err == nil && info.Sys().(*syscall.Stat_t).Ino != p.Inode {
 			continue
 		} else if err != nil {
+			return err
+		}
+		marked, err := hasPolicyMark(bucket)
+		if err != nil {
 			return err
 		}
 		user, err := c.state.User(p.User)
@@ -84,7 +91,7 @@ func (c s3Call) printPublic() error {
 		switch {
 		case err != nil && !errors.Is(err, fs.ErrNotExist):
 			return err
-		case user.Disabled || !p.IsOf(user) || int(info.Sys().(*syscall.Stat_t).Uid) != p.UID:
+		case !marked || user.Disabled || !p.IsOf(user, info.Sys().(*syscall.Stat_t).Uid):
 			state = "suspended"
 		case forbidden:
 			state = "forbidden"
@@ -92,4 +99,18 @@ func (c s3Call) printPublic() error {
 		t.rows = append(t.rows, []string{p.Bucket, p.User, state, p.Set.Format(time.RFC3339), p.Grants})
 	}
 	return t.print(c.Stdout, c.JSON)
+}
+
+func hasPolicyMark(bucket string) (bool, error) {
+	for {
+		switch _, err := unix.Lgetxattr(bucket, s3state.PolicyXattr, nil); err {
+		case nil:
+			return true, nil
+		case unix.ENODATA, unix.ENOENT:
+			return false, nil
+		case unix.EINTR:
+		default:
+			return false, &fs.PathError{Op: "getxattr", Path: bucket, Err: err}
+		}
+	}
 }

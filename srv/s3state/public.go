@@ -21,6 +21,11 @@ const (
 	// AuditFile is the file below the mount through which changes of public access reach the audit.
 	AuditFile = "auth/s3-audit"
 
+	// PolicyXattr marks a directory that has ever been given a policy. It opens nothing by itself, but no policy holds
+	// without it. If the endpoint's files are copied to another cluster, it keeps a policy from fitting a new bucket
+	// with the same name and inode number.
+	PolicyXattr = "user.dc.s3.had-policy"
+
 	publicDir     = "public"
 	forbiddenFile = "public-forbidden"
 )
@@ -38,8 +43,11 @@ type Publication struct {
 	Policy string    `json:"policy"` // as it was sent
 }
 
-// IsOf tells whether this user has set the policy, and not an earlier one with its name or uid.
-func (p Publication) IsOf(u User) bool { return p.User == u.Name && p.UID == u.UID && p.UserID == u.ID }
+// IsOf tells whether this user has set the policy, and not an earlier one with its name or uid, and is still
+// the owner of the bucket's directory.
+func (p Publication) IsOf(u User, bucketUID uint32) bool {
+	return p.User == u.Name && p.UID == u.UID && p.UserID == u.ID && p.UID == int(bucketUID)
+}
 
 // publicationName has the inode, so that a late request for a removed bucket cannot touch the policy of its successor.
 func publicationName(bucket string, inode uint64) string {

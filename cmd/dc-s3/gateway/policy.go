@@ -21,10 +21,6 @@ import (
 
 // This file sets, shows and removes bucket policies. public.go obeys them.
 
-// policyXattr marks a directory that has ever been given a policy. It opens nothing by itself. If the endpoint's
-// files are copied to another cluster, it keeps a policy from fitting a new bucket with the same name and inode number.
-const policyXattr = "user.dc.s3.had-policy"
-
 var (
 	errNoPolicy = s3err.GetAPIError(s3err.ErrNoSuchBucketPolicy)
 	errNotOwner = apiError(http.StatusForbidden, "AccessDenied", "Only the owner of a bucket can manage its policy.")
@@ -91,7 +87,7 @@ func (r *request) storePolicy(p s3state.Publication) error {
 		return fmt.Errorf("audit: %v", err) // the errno must not be taken for the bucket's
 	}
 	// This is done as the user, who thus needs the right to write the bucket.
-	if err := cmp.Or(r.bucket.setXattr(policyXattr, []byte("1")), r.syncDir(r.bucket)); err != nil {
+	if err := cmp.Or(r.bucket.setXattr(s3state.PolicyXattr, []byte("1")), r.syncDir(r.bucket)); err != nil {
 		return err
 	}
 	return r.asServer(func() error {

@@ -117,14 +117,14 @@ func (r *request) publication() (p s3state.Publication, owner s3state.User, _ er
 		}
 		return err
 	})
-	if errors.Is(err, fs.ErrNotExist) || err == nil && (!p.IsOf(owner) || p.UID != int(st.Uid)) {
+	if errors.Is(err, fs.ErrNotExist) || err == nil && !p.IsOf(owner, st.Uid) {
 		err = errNoPolicy
 	}
 	return p, owner, err
 }
 
 func (r *request) checkMark() error {
-	if mark, err := r.bucket.xattr(policyXattr); err != nil || mark == nil {
+	if mark, err := r.bucket.xattr(s3state.PolicyXattr); err != nil || mark == nil {
 		return cmp.Or[error](err, errNoPolicy)
 	}
 	return nil

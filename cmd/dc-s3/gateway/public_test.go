@@ -161,15 +161,15 @@ func TestAPolicyBelongsToOneDirectory(t *testing.T) {
 	r.anonymous("200", "GET", "/pub/k")
 
 	// In another cluster, a new directory can have the same inode number.
-	r.must(unix.Removexattr(r.path(""), policyXattr))
+	r.must(unix.Removexattr(r.path(""), s3state.PolicyXattr))
 	r.anonymous("AccessDenied", "GET", "/pub/k")
-	r.must(unix.Setxattr(r.path(""), policyXattr, []byte("1"), 0))
+	r.must(unix.Setxattr(r.path(""), s3state.PolicyXattr, []byte("1"), 0))
 
 	r.must(os.Rename(r.path(""), r.path("../bucket2")))
 	r.anonymous("AccessDenied", "GET", "2/pub/k")
 	r.want("200", "PUT", "", "")
 	r.want("200", "PUT", "/pub/k", "secret")
-	r.must(unix.Setxattr(r.path(""), policyXattr, []byte("1"), 0))
+	r.must(unix.Setxattr(r.path(""), s3state.PolicyXattr, []byte("1"), 0))
 	r.anonymous("AccessDenied", "GET", "/pub/k")
 	r.must(s.sweepPolicies())
 
