@@ -48,7 +48,8 @@ MEGABYTES ?= 10240
 DELAY := $(if $(RTT),$(GO) run ./tests/bench/delay $(RTT))
 TOOL := $(GO) tool -modfile=tests/tools/go.mod
 APICHECK := $(GO) -C tests/tools run ./apicheck
-# The release that `make api-baseline`, `make compat-fixture` and `make restart-fixture` record.
+# The release that `make api-baseline`, `make compat-fixture` and `make restart-fixture` record, and whose tests
+# `make test-last-release` runs.
 RELEASE ?= 0.14
 RELEASE_COMMIT ?= afd61112
 SOURCES := cmd consensus ctl fs scheduler srv storage tests
@@ -60,7 +61,8 @@ QUICK_SCRIPTS := ^TestGuides$$/^README.md$$|^TestFaults$$/^leader$$
 # The parts of `make test-long` that can run side by side.
 LONG_PARTS := long-compute long-scripts long-survive soak-disk-life long-daemons long-packages long-software
 # What a release needs, with the cheap steps first.
-RELEASE_STEPS := lint test demo test-all:SHARD=1/3 test-all:SHARD=2/3 test-all:SHARD=3/3 test-package test-hosts
+RELEASE_STEPS := lint test demo test-all:SHARD=1/3 test-all:SHARD=2/3 test-all:SHARD=3/3
+RELEASE_STEPS += test-last-release test-package test-hosts
 RELEASE_STEPS += fuzz:FOR=$(FOR) soak:FOR=$(FOR) soak-overwrite:FOR=$(FOR) long-alone $(LONG_PARTS) long-race
 LONG_TEST := env DC_LONG=1 $(TEST) -tags long -timeout 120m
 LONG_COMPUTE := missingos/tests/sim missingos/storage/machine/data
@@ -72,7 +74,7 @@ DISK_LIFE := ^TestADiskKeepsItsFilesThroughItsLife$$
 
 .DEFAULT_GOAL := help
 .PHONY: help deps build build-node up down demo check test test-all stress race test-long lint gen timed
-.PHONY: $(QUICK_PARTS) $(PARTS) test-gate fuzz release-check
+.PHONY: $(QUICK_PARTS) $(PARTS) test-gate test-last-release fuzz release-check
 .PHONY: deps-mount deps-long long-alone $(LONG_PARTS) long-race api-baseline compat-fixture restart-fixture
 .PHONY: soak soak-overwrite soak-coding soak-size soak-disk
 .PHONY: share install uninstall package test-package test-hosts
@@ -81,7 +83,7 @@ DISK_LIFE := ^TestADiskKeepsItsFilesThroughItsLife$$
 help: ## this text
 	@echo "Missing OS $(VERSION): N Linux machines, one computer."
 	@echo
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F':.*## ' '{printf "  make %-15s %s\n", $$1, $$2}'
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F':.*## ' '{printf "  make %-17s %s\n", $$1, $$2}'
 	@echo
 	@echo "  Variables: NODES=$(NODES) DIR=$(DIR) MOUNT=$(MOUNT) PREFIX=$(PREFIX) ARCHS='$(ARCHS)' FOR=$(FOR)"
 
@@ -159,7 +161,7 @@ test: deps-mount build-node timed ## a verdict in minutes; it needs only Go and 
 	@echo "upgrades, other programs as clients, and the race detector. make test-all runs those, and needs root."
 
 # The scripts do not wait for the machine's disk.
-test-all test-gate: export DC_SCRIPT_TMPFS ?= $(shell [ "$$(id -u)" != 0 ] || echo 16g)
+test-all test-gate test-last-release: export DC_SCRIPT_TMPFS ?= $(shell [ "$$(id -u)" != 0 ] || echo 16g)
 test-all: export DC_TESTS = $(SHARD)
 test-all: deps build timed ## every test that `make test` leaves out, or one part of them: [SHARD=1/3] (needs root)
 	@GO='$(GO)' tests/tools/deps all
@@ -169,6 +171,9 @@ test-all: deps build timed ## every test that `make test` leaves out, or one par
 test-gate: export DC_TESTS = gate
 test-gate: deps build timed ## those of them that gate a landing: tests/gate.list (needs root)
 	@$(call parts,$(PARTS))
+
+test-last-release: deps build ## the scripts and guides of RELEASE_COMMIT on today's programs (needs root, git history)
+	@GO='$(GO)' tests/tools/last-release $(RELEASE_COMMIT) '$(value RUN)'
 
 fuzz: timed ## every fuzz target in turn; they share the time that FOR says
 	@$(SUITE) fuzz '$(FOR)' $(TEST) -parallel $$(nproc)
