@@ -23,8 +23,9 @@ type overview struct {
 }
 
 func (p *page) overview(ctx context.Context, q url.Values) (overview, error) {
-	b := bannerOf(p.Metrics.Alerts(ctx)) // first, so that the list of alerts shares the answer
+	alerts, silent, alertsErr := p.Metrics.Alerts(ctx) // first, so that the list of alerts shares the answer
 	h, err := p.health(ctx, q)
+	b := bannerOf(h.Nodes-h.States["up"], alerts, silent, alertsErr)
 	if !h.Quorum {
 		b = banner{"bad", "No quorum", "No leader answers this node. Processes, plots, logs and traces still come " +
 			"from the nodes that it can reach."}
@@ -32,15 +33,13 @@ func (p *page) overview(ctx context.Context, q url.Values) (overview, error) {
 	return overview{h, b}, err
 }
 
-// bannerOf sums up the alerts, which have the most severe first. It is good only if all nodes were checked.
-func bannerOf(alerts []metrics.Alert, silent []string, err error) banner {
+// bannerOf sums up the alerts, which have the most severe first. It is good only if all nodes are up and were checked.
+func bannerOf(notUp int, alerts []metrics.Alert, silent []string, err error) banner {
 	switch {
 	case err != nil:
 		return banner{"warn", "Alerts not checked", err.Error()}
-	case len(alerts) == 0 && len(silent) > 0:
-		return banner{"warn", "Alerts not checked", "No answer from " + strings.Join(first(silent, maxNames), ", ")}
 	case len(alerts) == 0:
-		return banner{"good", "No alerts", "All nodes are up, and none reports a fault."}
+		return bannerWithoutAlerts(notUp, silent)
 	}
 	var kinds []string
 	for _, a := range alerts {
@@ -56,4 +55,21 @@ func bannerOf(alerts []metrics.Alert, silent []string, err error) banner {
 		b.Tone = "bad"
 	}
 	return b
+}
+
+// A node can be in another state than up without an alert, for example while it drains.
+func bannerWithoutAlerts(notUp int, silent []string) banner {
+	text := "No node reports a fault."
+	if len(silent) > 0 {
+		text = "No answer from " + strings.Join(first(silent, maxNames), ", ")
+	}
+	switch {
+	case notUp == 1:
+		return banner{"warn", "1 node is not up", text}
+	case notUp > 1:
+		return banner{"warn", fmt.Sprint(notUp, " nodes are not up"), text}
+	case len(silent) > 0:
+		return banner{"warn", "Alerts not checked", text}
+	}
+	return banner{"good", "No alerts", "All nodes are up, and none reports a fault."}
 }

@@ -171,14 +171,7 @@ func TestInABrowserStorageSaysWhatItDoesNotKnow(t *testing.T) {
 }
 
 func TestInABrowserHealthReassuresOnlyWhenItKnows(t *testing.T) {
-	b, _, origin := open(t, &fake{nodes: 3})
-	b.Open(origin + "/#/nodes")
 	// One node drains, and the only node that may have an alert is silent.
-	b.Eval(`void (window.fetch = (real => async (...args) => {
-		const answer = await real(...args), text = await answer.text();
-		return new Response(text.replace('"down":1', '"draining":1').replace('"whole":1', '"whole":2')
-			.replace(/"groups":\[.*\}\]/, '"groups":[]'), answer);
-	})(fetch))`)
-	b.Open(origin + "/#/")
+	b, _, _ := open(t, &fake{nodes: 3, draining: true})
 	b.WaitText("1 node is not up", "1 draining", "No alerts from the nodes that answered.")
 }

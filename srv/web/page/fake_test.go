@@ -29,6 +29,7 @@ const traceID = "0123456789abcdef0123456789abcdef"
 type fake struct {
 	nodes, jobs int
 	rules       *policy.Rules
+	draining    bool // the last node drains instead of being down, and there are no alerts
 	noQuorum    atomic.Bool
 	statusCalls atomic.Int32
 
@@ -70,6 +71,9 @@ func (f *fake) status(context.Context) (*dcpb.MetaStatusReply, error) {
 	}
 	r.Nodes[1].Labels["note"], r.Nodes[1].Notices = hostile, []string{hostile}
 	r.Nodes[f.nodes].State = "down"
+	if f.draining {
+		r.Nodes[f.nodes].State = "draining"
+	}
 	return r, f.quorum()
 }
 
@@ -165,6 +169,9 @@ func (f *fake) Query(_ context.Context, q metrics.Query) (metrics.Result, error)
 }
 
 func (f *fake) Alerts(context.Context) ([]metrics.Alert, []string, error) {
+	if f.draining {
+		return nil, f.missing(), nil
+	}
 	return []metrics.Alert{
 		{Severity: metrics.Critical, Name: "node-down", Subject: "n3", Problem: "it is silent", Action: "start it"},
 		{Severity: metrics.Critical, Name: "node-down", Subject: "n4", Problem: "it is silent", Action: "start it"},
