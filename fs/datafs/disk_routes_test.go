@@ -59,7 +59,7 @@ func TestADescriptorFromBeforeTheMarkChangesNoDiskImage(t *testing.T) {
 			check(t, err)
 			defer source.Close()
 			_, err = unix.CopyFileRange(int(source.Fd()), nil, int(f.Fd()), new(int64), 100_000, 0)
-			return err
+			return cmp.Or(err, f.Sync()) // between groups, the copy is a buffered write
 		},
 		"fence": func(f *os.File, held file.Attr) error {
 			fence := file.DiskFence(held.Ino, held.Disk.Token).String()
