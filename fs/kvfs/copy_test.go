@@ -81,6 +81,12 @@ for writer in writers:
 put(row, b'old'); before = os.open(row, os.O_RDONLY)
 writer = os.open(row, os.O_WRONLY | os.O_TRUNC)
 same(cat(before), b'old'); same(cat(os.open(row, os.O_RDONLY)), b'old')`,
+		"about-to-be-replaced-after-a-pause": `
+put(row, b'old'); fd = os.open(row, os.O_RDONLY); time.sleep(2.1)  # as when it waits for a new leader
+for _ in range(2):
+    writer = os.open(row, os.O_WRONLY | os.O_TRUNC)
+    same(send(fd, offset=0), b'old')
+    os.write(writer, b'new'); os.close(writer); put(writers[1], b'old'); os.fstat(fd)`,
 		"copied-again-after-fstat": `
 put(row, b'old'); fd = os.open(row, os.O_RDONLY); same(send(fd, offset=0), b'old')
 for writer, new in zip(writers * 2, (b'new', b'two', b'longer', b's')):

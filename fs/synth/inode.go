@@ -44,7 +44,8 @@ type kernelInode struct {
 	size      kernelSize
 
 	opens   int
-	unused  []*inodeUser // that were opened for reading within firstReadWait, oldest first
+	unread  int          // how many were opened for reading, however long ago, and have done nothing but copy
+	unused  []*inodeUser // those of them that were opened within firstReadWait, oldest first
 	writers int
 	copy    *pagedCopy
 
@@ -83,7 +84,7 @@ func (k *kernelInode) open(h *fuse.InHeader, flags uint32, unsized, mayRefuse bo
 	joins := k.copy != nil && k.copy.public && !k.copy.outdated && !u.writing
 	conflicts := k.copy != nil && !joins ||
 		k.unsized > 0 || u.unsized && (k.opens > 0 || k.size.beingEntered()) ||
-		truncates && len(k.unused) > 0 && k.told.size > 0 ||
+		truncates && k.unread > 0 && k.told.size > 0 ||
 		!u.writing && (k.writers > 0 || k.truncated || !k.size.certain)
 	shares := k.sharable && u.unsized && !truncates
 	if conflicts && mayRefuse && !shares {
@@ -95,7 +96,8 @@ func (k *kernelInode) open(h *fuse.InHeader, flags uint32, unsized, mayRefuse bo
 	if u.writing {
 		k.writers++
 	} else {
-		k.unused = append(k.unused, u)
+		k.unused, u.unread = append(k.unused, u), true
+		k.unread++
 	}
 	if joins {
 		k.copy.users = append(k.copy.users, u)

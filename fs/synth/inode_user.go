@@ -16,6 +16,7 @@ type inodeUser struct {
 	openedAt time.Time
 
 	writing, wrote bool       // it counts as a writer until a close follows a write
+	unread         bool       // it counts in kernelInode.unread
 	unsized        bool       // its file showed the size 0, whatever it contains
 	hasContent     bool       // it has been read, or found not to be empty
 	copier         uint32     // the thread that has last read pages through it
@@ -84,6 +85,10 @@ func (u *inodeUser) endCopy() {
 }
 
 func (u *inodeUser) endCopyLocked() {
+	if u.unread {
+		u.unread = false
+		u.inode.unread--
+	}
 	u.inode.unused = slices.DeleteFunc(u.inode.unused, u.is)
 	u.inode.leaveCopyLocked(u.is)
 	u.copier = 0
