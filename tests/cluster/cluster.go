@@ -375,4 +375,7 @@ func (c *Cluster) stop() {
 		wg.Go(func() { c.Stop(i) })
 	}
 	wg.Wait()
+	if c.net.memory != nil { // gRPC does not wait for its dials when it closes, and virtual time stops with the test
+		time.Sleep(2 * latency)
+	}
 }
