@@ -59,7 +59,10 @@ func TestADescriptorFromBeforeTheMarkChangesNoDiskImage(t *testing.T) {
 			check(t, err)
 			defer source.Close()
 			_, err = unix.CopyFileRange(int(source.Fd()), nil, int(f.Fd()), new(int64), 100_000, 0)
-			return cmp.Or(err, f.Sync()) // between groups, the copy is a buffered write
+			if len(r.c.Groups) > 1 { // between groups, the copy is a buffered write
+				return cmp.Or(err, f.Sync())
+			}
+			return err
 		},
 		"fence": func(f *os.File, held file.Attr) error {
 			fence := file.DiskFence(held.Ino, held.Disk.Token).String()
