@@ -55,6 +55,13 @@ func (f *FS) member(ino file.Ino) *member {
 	return nil
 }
 
+// coveredByTurns tells whether l is one of SQLite's locks for a transaction, of a member. Its release publishes nothing,
+// since the next holder reads the index in a turn. It must not fail for lack of space, because SQLite ignores that.
+func (f *FS) coveredByTurns(l file.Lock) bool {
+	m := f.member(l.Ino)
+	return m != nil && m.engine == dbindex.SQLite && !l.Flock && l.End < uint64(dbindex.SQLite)
+}
+
 // testLock is [Locker.Conflict] for F_GETLK, with which SQLite asks whether it is the first. That is the only call
 // whose error it reports. It takes any failure of F_SETLK for a lock that is busy, and tries again for ten seconds.
 func (f *FS) testLock(ctx context.Context, in *fuse.LkIn) (file.Lock, bool, error) {

@@ -204,3 +204,17 @@ func TestALookupThatFailsAtTheCloseOfADatabaseEndsOnlyATaskThatHasLostCommits(t 
 		}
 	})
 }
+
+// SQLite ignores the failure of an unlock, and would then wait for its own lock.
+func TestSQLiteCanUnlockItsIndexWithoutSpace(t *testing.T) {
+	n := newRestartingNode(t)
+	writer := useDatabase(t, "sqlite", n.data+"/db", "off")
+	index := open(t, n.data+"/db-shm", unix.O_RDONLY, 0)
+	writer("add()", 1)
+	n.full.Store(true)
+	check(t, unix.SyncFileRange(index, 0, 0, unix.SYNC_FILE_RANGE_WRITE_AND_WAIT)) // as the kernel does at any time
+	writer("add()", 2)
+	writer("add()", 3)
+	n.full.Store(false)
+	useDatabase(t, "sqlite", n.other+"/db", "off")("add()", 4)
+}

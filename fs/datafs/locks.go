@@ -69,7 +69,7 @@ func (f *FS) setLock(cancel <-chan struct{}, in *fuse.LkIn, wait bool) fuse.Stat
 	var err error
 	// All but an exclusive range may let others in where the owner has written: a flock is given up on the way to another.
 	holds := f.cfg.Service.Holds(l)
-	if holds && (l.Flock || !l.Exclusive) {
+	if holds && (l.Flock || !l.Exclusive) && !f.coveredByTurns(l) {
 		if err := h.releaseStores(ctx, in.Pid, l); err != nil {
 			return f.status(ctx, err)
 		}
