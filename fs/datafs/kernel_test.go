@@ -279,8 +279,11 @@ func (r *rung) watch(dir string) error {
 
 // Each round has a directory of its own, as one that was shut promises nothing for a while.
 func TestNodesChangeOneDirectoryWhileAllWatch(t *testing.T) {
-	c := datatest.New(t, 3, datatest.LongLeases())
+	// A round takes half a second. The lease is so much longer that a slow machine is not mistaken for a wait.
+	const lease = 10 * time.Second
+	c := datatest.New(t, 3, datatest.Leases(lease))
 	mounts := []string{mount(t, c, 1), mount(t, c, 2), mount(t, c, 3)}
+	write(t, mounts[0]+"/first", "") // waits for a lease, which must not use up the time of the rounds
 	long := 2 * time.Second
 	if os.Getenv("DC_LONG") != "" {
 		long = time.Minute
@@ -319,7 +322,7 @@ func TestNodesChangeOneDirectoryWhileAllWatch(t *testing.T) {
 			})
 		}
 		climbers.Wait()
-		if time.Since(start) > time.Second {
+		if time.Since(start) > lease {
 			slow++
 		}
 		done.Store(true)

@@ -124,6 +124,9 @@ func Planner(cfg data.PlannerConfig) Option { return func(o *options) { o.planne
 // LongLeases has leases last a second, which is enough for the kernel to be promised something. The first change waits as long.
 func LongLeases() Option { return func(o *options) { o.lease = time.Second } }
 
+// Leases makes leases last d. The first change waits as long.
+func Leases(d time.Duration) Option { return func(o *options) { o.lease = d } }
+
 // ShortLocks has the leader drop sessions after LockExpiry, for tests that speak to it without a client: that counts on file.LockExpiry.
 func ShortLocks() Option { return func(o *options) { o.locks = LockExpiry } }
 
