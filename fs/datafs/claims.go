@@ -246,6 +246,7 @@ func (c claimHolder) handOverWrites(ctx context.Context, ino file.Ino, stop func
 	defer c.fs.beginRecall(ino)()
 	if n := c.fs.open(ino); n != nil {
 		n.pages.Share()
+		n.adoptForStores(ctx)
 		pollUntil(ctx, grantLag, func() bool { return n.claiming.Load() == 0 })
 		pollUntil(ctx, writeTurn, func() bool {
 			n.mu.Lock()

@@ -99,6 +99,20 @@ func (n *inode) removeObstacle(ctx context.Context) error {
 	return n.adoptOrDrop(ctx)
 }
 
+// adoptForStores makes the check that the first page would make if it were written back under a claim that was got
+// back. That page would count as a write that waits for the claim, and a recall does not wait for those.
+func (n *inode) adoptForStores(ctx context.Context) {
+	if len(n.pages.WithStores(nil)) == 0 || n.ordered() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, dropWithin)
+	defer cancel()
+	if ctx, ok := n.asUser(ctx); ok && n.begin(ctx) == nil {
+		defer n.end()
+		_ = n.adoptOrDrop(ctx) // the page's write tries again
+	}
+}
+
 // adoptOrDrop is adopt for a caller whom a loss does not concern. The caller has the turn.
 func (n *inode) adoptOrDrop(ctx context.Context) error {
 	overtaken, err := n.adopt(ctx)
