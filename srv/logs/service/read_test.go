@@ -33,7 +33,10 @@ type loopback struct {
 
 var self = tree.Member{ID: 1, Name: "n1"}
 
-func (l loopback) Members() []tree.Member             { return append([]tree.Member{self}, l.r.others...) }
+func (l loopback) Members() []tree.Member {
+	return append([]tree.Member{self}, make([]tree.Member, l.r.others.Load())...)
+}
+
 func (loopback) Member(dc.NodeID) (tree.Member, bool) { return self, true }
 
 // Status says that /dc/data has no quorum, so nobody looks for copies, unless the rig has it.

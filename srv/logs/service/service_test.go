@@ -66,7 +66,7 @@ type rig struct {
 	delay     atomic.Int64 // of each answer
 	ahead     atomic.Int64 // its clock is, and no time is agreed meanwhile
 	data      *memory      // /dc/data; without it, that has no quorum
-	others    []tree.Member
+	others    atomic.Int64 // how many further members the cluster has
 	daemon    *Daemon
 	outputs   *outputs
 	collector *Collector

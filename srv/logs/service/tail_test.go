@@ -14,7 +14,6 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
-	"missingos/srv/tree"
 )
 
 // memory is /dc/data. It counts the calls that concern the audit.
@@ -185,7 +184,7 @@ func TestANewNodeKeepsTheLastLinesOfAnEarlierOneOfItsName(t *testing.T) {
 func TestCopyingTheAuditCostsNothingWhileIdleAndLittleInAFlood(t *testing.T) {
 	const flood = 200 // seconds
 	for nodes, most := range map[int]int{1: flood + 2, 20_000: 2} {
-		run(t, func(r *rig) { withData(r); r.others = make([]tree.Member, nodes-1) }, func(r *rig) {
+		run(t, func(r *rig) { withData(r); r.others.Store(int64(nodes - 1)) }, func(r *rig) {
 			r.act(0, 1)
 			if calls := r.data.callsDuring(func() {
 				time.Sleep(sealAge / 4)
@@ -204,7 +203,7 @@ func TestCopyingTheAuditCostsNothingWhileIdleAndLittleInAFlood(t *testing.T) {
 				t.Errorf("%d calls to /dc/data with %d nodes, want 1 to %d", calls, nodes, most)
 			}
 			r.act(1, 2) // which does not wait as refusals do
-			r.others = nil
+			r.others.Store(0)
 			r.wantActs(true, 2)
 		})
 	}
