@@ -137,7 +137,8 @@ func TestGoroutinesOfAStrippedProgram(t *testing.T) {
 	for _, mode := range []string{"exe", "pie"} {
 		program := filepath.Join(t.TempDir(), "parked")
 		run(t, "go", "build", "-buildmode="+mode, "-ldflags=-s -w", "-o", program, "./testdata/parked")
-		awaitStacks(t, start(t, program),
+		// On a busy machine a goroutine that can be preempted has moved on whenever its thread gets a processor.
+		awaitStacks(t, start(t, "env", "GODEBUG=asyncpreemptoff=1", "GOMAXPROCS=2", program),
 			`^50 goroutine \[chan receive\] .* main.receive:11 main.worker:14 .*runtime.goexit\S* \(\)`,
 			`^1 goroutine \[sync.Mutex.Lock\] .* main.locker:19 `,
 			`^1 goroutine \[syscall\] .* main.main:34 `,
