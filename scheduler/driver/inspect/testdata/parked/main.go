@@ -20,7 +20,7 @@ func locker() {
 }
 
 func spin() {
-	for {
+	for counter >= 0 { // the compiler gives the jump of an endless loop the line number 1
 		counter++
 	}
 }
