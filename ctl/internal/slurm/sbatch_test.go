@@ -44,7 +44,11 @@ func specOf(t *testing.T, e *Env, args ...string) (*jobspec.Spec, error) {
 	if err != nil {
 		return nil, err
 	}
-	return jobspec.Parse(withMemory(text, a.need[work.Memory], a.unlimited))
+	accepted, err := jobspec.Read(withMemory(text, a.need[work.Memory], a.unlimited), nil)
+	if err != nil {
+		return nil, err
+	}
+	return jobspec.Parse(accepted.Text)
 }
 
 func TestOptionsBecomeResources(t *testing.T) {
@@ -117,6 +121,7 @@ func FuzzTextStaysText(f *testing.F) {
 	for _, seed := range []string{"a: b\n- c", "null", "\x7f\u0085\u2028\ufeff\U0001F600", `"\`, "\xe9", "#dc cpu=2", ""} {
 		f.Add(seed)
 	}
+	f.Add("\x00")
 	f.Fuzz(func(t *testing.T, text string) {
 		e := batchEnv("", "A="+text)
 		s, err := specOf(t, e, "--comment", text, "--wrap", "echo "+text)
