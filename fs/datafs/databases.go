@@ -55,8 +55,9 @@ func (f *FS) member(ino file.Ino) *member {
 	return nil
 }
 
-// coveredByTurns tells whether l is one of SQLite's locks for a transaction, of a member. Its release publishes nothing,
-// since the next holder reads the index in a turn. It must not fail for lack of space, because SQLite ignores that.
+// coveredByTurns tells whether l is one of SQLite's locks for a transaction, of a member. Its release publishes
+// nothing, since the next holder reads the index in a turn. It must not fail for lack of space, because SQLite ignores
+// that.
 func (f *FS) coveredByTurns(l file.Lock) bool {
 	m := f.member(l.Ino)
 	return m != nil && m.engine == dbindex.SQLite && !l.Flock && l.End < uint64(dbindex.SQLite)
