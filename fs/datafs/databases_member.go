@@ -176,6 +176,26 @@ func (m *member) dataIsElsewhere(ctx context.Context) (bool, error) {
 	return err == nil && (!a.IsRegular() || a.Nlink > 1 && a.Parent != dir), nil
 }
 
+// loadFiles waits for the files that the connection has from an earlier daemon. Until then their directories and sizes
+// are unknown, so that otherFiles would leave them out.
+func (m *member) loadFiles() error {
+	f := m.view
+	var unloaded []*handle
+	f.mu.Lock()
+	for _, h := range f.handles {
+		if h.inode.unloaded.Load() {
+			unloaded = append(unloaded, h)
+		}
+	}
+	f.mu.Unlock()
+	for _, h := range unloaded {
+		if err := h.load(); errors.Is(err, dc.Unavailable) { // the next request on the handle hears of other errors
+			return err
+		}
+	}
+	return nil
+}
+
 // otherFiles gives what the connection has open in the index's directory, which includes the database and its log.
 func (m *member) otherFiles() (files []*inode) {
 	f, dir, open := m.view, m.index.attr().Parent, map[*inode]bool{}

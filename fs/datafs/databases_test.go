@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/data/datatest"
+	"missingos/srv/dc/file"
 	"missingos/tests/need"
 )
 
@@ -129,6 +130,21 @@ func TestTurnsAtADatabaseOutliveARestart(t *testing.T) {
 				user("count()", i+1)
 			}
 		}
+	})
+}
+
+// A page beyond the size that the kernel knows is a SIGBUS.
+func TestTheFirstTurnAfterARestartWaitsForTheDatabasesSize(t *testing.T) {
+	eachEngine(t, func(t *testing.T, engine string) {
+		n := newRestartingNode(t)
+		writer := useDatabase(t, engine, n.other+"/db", "off")
+		reader := useDatabase(t, engine, n.runTask(t).data+"/db", "off")
+		attr, err := n.c.Client(1).Lookup(t.Context(), file.Root, "db")
+		check(t, err)
+		n.slowFile = attr.Ino
+		writer("add()", 1)
+		n.restart(t, nil)
+		reader("count()", 1)
 	})
 }
 

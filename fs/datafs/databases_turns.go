@@ -129,6 +129,9 @@ func (m *member) takeTurn(ctx context.Context) error {
 		return m.view.cfg.Service.Unlock(ctx, m.lock(turnByte, lastMemberByte))
 	}
 	m.onlyReads.Store(!h.writable)
+	if err := m.loadFiles(); err != nil {
+		return err
+	}
 	for _, n := range m.otherFiles() { // a change waits only so long for their pages to go
 		if p := n.pages.Conn(m.view); p != nil && p.Follows() {
 			if err := cmp.Or(n.refresh(ctx), n.catchUp(ctx, p)); dc.KindOf(err) == dc.Unavailable {

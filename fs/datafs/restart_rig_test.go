@@ -37,6 +37,7 @@ type restartingNode struct {
 	noLookups   atomic.Bool // they are unavailable
 	settle      func()      // of the last restart, if holdSettled is set
 	holdSettled bool
+	slowFile    file.Ino                            // the next daemons take long to open and stat it; optional
 	failedTree  file.Ino                            // in which the next crash loses changes with write-back; optional
 	wrap        func(*datafs.FS) fuse.RawFileSystem // for the next daemons; optional
 
@@ -58,6 +59,23 @@ type generation struct {
 type fullService struct {
 	*writeback.Cache
 	full, noLookups *atomic.Bool
+	slowFile        file.Ino
+}
+
+func (s fullService) delay(ino file.Ino) {
+	if ino == s.slowFile {
+		time.Sleep(300 * time.Millisecond)
+	}
+}
+
+func (s fullService) Open(ctx context.Context, ino file.Ino, access uint32) (file.Content, error) {
+	s.delay(ino)
+	return s.Cache.Open(ctx, ino, access)
+}
+
+func (s fullService) Stat(ctx context.Context, ino file.Ino, access uint32) (file.Attr, error) {
+	s.delay(ino)
+	return s.Cache.Stat(ctx, ino, access)
 }
 
 func (s fullService) Lookup(ctx context.Context, dir file.Ino, name string) (file.Attr, error) {
@@ -100,7 +118,7 @@ func newRestartingNode(t *testing.T, opts ...datatest.Option) *restartingNode {
 func (n *restartingNode) newGeneration(inherited *handover.State) *generation {
 	g := &generation{service: n.c.Files(2), door: synth.NewDoor(2, nil)}
 	g.files = datafs.New(datafs.Config{
-		Service: fullService{g.service, &n.full, &n.noLookups}, Path: n.data, Door: g.door, Node: 2,
+		Service: fullService{g.service, &n.full, &n.noLookups, n.slowFile}, Path: n.data, Door: g.door, Node: 2,
 		Inherited: inherited,
 	})
 	return g
