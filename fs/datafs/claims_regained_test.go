@@ -22,12 +22,5 @@ func (s slowToCheck) Leased(ino file.Ino) (file.Attr, time.Duration) {
 func TestStoresAreHandedOverUnderANewClaim(t *testing.T) {
 	c := datatest.New(t, 3)
 	a, b := writeBackTree(t, mountOf(t, slowToCheck{c.Files(1)}, 1), mount(t, c, 2))
-	pythonIn(t, a, b, `
-import mmap
-f = open("f", "w+b", 0); f.write(b"." * 8192)
-m = mmap.mmap(f.fileno(), 0); m[1:3] = b"AA"
-with open(there + "/f", "r+b") as g: g.seek(2); g.write(b"BB")
-m.flush()
-want(open(there + "/f", "rb").read(5), b".ABB.")
-`)
+	pythonIn(t, a, b, storeThenWriteThere)
 }

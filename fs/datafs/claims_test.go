@@ -73,14 +73,7 @@ var orderTests = []syscallTest{
 		wantContent(t, b+"/f", ".SBB...S")
 	}},
 	{"a page that was written and then mapped does not undo a later write", false, func(t *testing.T, a, b string) {
-		python(t, a, b, `
-import mmap
-f = open("f", "w+b", 0); f.write(b"." * 8192)
-m = mmap.mmap(f.fileno(), 0); m[1:3] = b"AA"
-with open(there + "/f", "r+b") as g: g.seek(2); g.write(b"BB")
-m.flush()
-want(open(there + "/f", "rb").read(5), b".ABB.")
-`)
+		python(t, a, b, storeThenWriteThere)
 	}},
 	{"writers on two nodes keep each other's bytes", false, func(t *testing.T, a, b string) {
 		const rounds = 300
@@ -103,6 +96,16 @@ want(open(there + "/f", "rb").read(5), b".ABB.")
 		wantContent(t, a+"/f", strings.Repeat("ab", rounds))
 	}},
 }
+
+// storeThenWriteThere stores to a page that it has written, and then overwrites a part of that through the other path.
+const storeThenWriteThere = `
+import mmap
+f = open("f", "w+b", 0); f.write(b"." * 8192)
+m = mmap.mmap(f.fileno(), 0); m[1:3] = b"AA"
+with open(there + "/f", "r+b") as g: g.seek(2); g.write(b"BB")
+m.flush()
+want(open(there + "/f", "rb").read(5), b".ABB.")
+`
 
 // installShell copies the shell to path, as a program to run.
 func installShell(t *testing.T, path string) {

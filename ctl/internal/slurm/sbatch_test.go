@@ -118,10 +118,11 @@ func TestAJobDoesNotInheritTheVariablesOfTheJobThatSubmitsIt(t *testing.T) {
 
 // Whatever a user's text is, it reaches the job unchanged or is refused.
 func FuzzTextStaysText(f *testing.F) {
-	for _, seed := range []string{"a: b\n- c", "null", "\x7f\u0085\u2028\ufeff\U0001F600", `"\`, "\xe9", "#dc cpu=2", ""} {
+	for _, seed := range []string{
+		"a: b\n- c", "null", "\x7f\u0085\u2028\ufeff\U0001F600", `"\`, "\xe9", "#dc cpu=2", "", "\x00",
+	} {
 		f.Add(seed)
 	}
-	f.Add("\x00")
 	f.Fuzz(func(t *testing.T, text string) {
 		e := batchEnv("", "A="+text)
 		s, err := specOf(t, e, "--comment", text, "--wrap", "echo "+text)

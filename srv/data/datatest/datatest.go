@@ -122,7 +122,7 @@ func Groups(n int) Option { return func(o *options) { o.groups = n } }
 func Planner(cfg data.PlannerConfig) Option { return func(o *options) { o.planner = &cfg } }
 
 // LongLeases has leases last a second, which is enough for the kernel to be promised something. The first change waits as long.
-func LongLeases() Option { return func(o *options) { o.lease = time.Second } }
+func LongLeases() Option { return Leases(time.Second) }
 
 // Leases makes leases last d. The first change waits as long.
 func Leases(d time.Duration) Option { return func(o *options) { o.lease = d } }
