@@ -23,7 +23,7 @@ SUITE := bin/test/suite
 PART = $(TIMED) $@ $(SUITE) run $@ $(TEST) -json
 # For the parts with many daemons. Tests that run in one process gain nothing from it.
 BUSY_PART = tests/tools/batch $(PART)
-VERSION ?= 0.15.0
+VERSION ?= 0.16.0
 COMMIT ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
 LDFLAGS := -s -w -X missingos/srv/node.Version=$(VERSION) -X missingos/srv/node.Commit=$(COMMIT)
 LDFLAGS += -X missingos/ctl.version=$(VERSION) -X missingos/ctl.commit=$(COMMIT)
@@ -50,8 +50,8 @@ TOOL := $(GO) tool -modfile=tests/tools/go.mod
 APICHECK := $(GO) -C tests/tools run ./apicheck
 # The release that `make api-baseline`, `make compat-fixture` and `make restart-fixture` record, and whose tests
 # `make test-last-release` runs.
-RELEASE ?= 0.14
-RELEASE_COMMIT ?= afd61112
+RELEASE ?= 0.15
+RELEASE_COMMIT ?= 11baea55
 SOURCES := cmd consensus ctl fs scheduler srv storage tests
 list = $(shell PATH='$(PATH)' $(GO) list $1)
 # The parts of `make test`, and those of `make test-all` and the gate.

@@ -39,7 +39,7 @@ func restartCommands() []*Command {
 			"date, and after it until the node has caught up. It stops with the reason if that does not happen. " +
 			"The node that answers the command is restarted last. It is safe to interrupt and to run again.\n" +
 			"Before the first node it also waits for the repair of coded blocks that have no piece to spare.\n" +
-			"A daemon of 0.11 cannot be asked to restart, and --rolling is refused while a node runs 0.13 or earlier.",
+			"A daemon of 0.11 cannot be asked to restart, and --rolling is refused while a node runs 0.14 or earlier.",
 		Example: "dcctl node restart --rolling\ndcctl node restart third",
 		Flags: func(fs *flag.FlagSet) any {
 			o := &restartOptions{}

@@ -12,7 +12,7 @@ func threeHealthyNodes() *dcpb.AdminStatusReply {
 	st := &dcpb.AdminStatusReply{Groups: []*dcpb.AdminGroup{{Id: 1, Name: "meta", Leader: 1, Commit: 1000}}}
 	for i, name := range []string{"a", "b", "c"} {
 		id := uint64(i + 1)
-		st.Nodes = append(st.Nodes, &dcpb.AdminNode{Id: id, Name: name, State: "up", Version: "0.15.0", SeenMs: 1})
+		st.Nodes = append(st.Nodes, &dcpb.AdminNode{Id: id, Name: name, State: "up", Version: "0.16.0", SeenMs: 1})
 		st.Groups[0].Replicas = append(st.Groups[0].Replicas,
 			&dcpb.AdminReplica{Node: id, Role: "voter", Health: "ok", Applied: 998})
 	}
@@ -80,12 +80,12 @@ func TestTheNextStepOfAnUpgrade(t *testing.T) {
 	check("Next: run `dcctl upgrade finalize`")
 	st.Nodes[2].State = "down"
 	check("Next: start c.")
-	st.Nodes[0].Version, st.Nodes[2].Version = "0.13.0", "0.13.0"
-	check("Next: stop all nodes, install 0.15.0")
 	st.Nodes[0].Version, st.Nodes[2].Version = "0.14.0", "0.14.0"
-	check("Next: install 0.15.0 on a, c and")
-	st.Finalized, st.FormatVersion = true, "0.14.0" // as a daemon of 0.14 says
-	check("Next: install 0.15.0 on a, c and")
-	st.FormatVersion = "0.15.0"
+	check("Next: stop all nodes, install 0.16.0")
+	st.Nodes[0].Version, st.Nodes[2].Version = "0.15.0", "0.15.0"
+	check("Next: install 0.16.0 on a, c and")
+	st.Finalized, st.FormatVersion = true, "0.15.0" // as a daemon of 0.15 says
+	check("Next: install 0.16.0 on a, c and")
+	st.FormatVersion = "0.16.0"
 	check("")
 }

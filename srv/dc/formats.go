@@ -9,6 +9,7 @@ const (
 	Format013
 	Format014
 	Format015
+	Format016
 )
 
 // Version is the release that has added f.

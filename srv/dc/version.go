@@ -37,9 +37,9 @@ func (v Version) String() string { return fmt.Sprintf("%d.%d.%d", v[0], v[1], v[
 
 var (
 	// FormatVersion is the release whose formats this program writes once the cluster is finalized.
-	FormatVersion = Format015.Version()
+	FormatVersion = Format016.Version()
 	// PreviousFormatVersion is the release that can run beside this one, and again in its place, until then.
-	PreviousFormatVersion = Format014.Version()
+	PreviousFormatVersion = Format015.Version()
 )
 
 const runningSeparator = "-running-"

@@ -22,7 +22,7 @@ func TestVersions(t *testing.T) {
 }
 
 func TestAnUnfinalizedNodeCountsAsRelease011(t *testing.T) {
-	for _, running := range []string{"0.15.0", "0.15.1-rc1", "dev"} {
+	for _, running := range []string{"0.16.0", "0.16.1-rc1", "dev"} {
 		registered := UnfinalizedVersion(running)
 		if v, ok := ParseVersion(registered); !ok || v != (Version{0, 11, 0}) {
 			t.Errorf("%q is read as %v, %v", registered, v, ok)
@@ -34,7 +34,7 @@ func TestAnUnfinalizedNodeCountsAsRelease011(t *testing.T) {
 			t.Errorf("%q is said not to know the formats of %s", registered, FormatVersion)
 		}
 	}
-	if KnowsFormat("0.14.9", FormatVersion) {
-		t.Errorf("0.14.9 is said to know the formats of %s", FormatVersion)
+	if KnowsFormat("0.15.9", FormatVersion) {
+		t.Errorf("0.15.9 is said to know the formats of %s", FormatVersion)
 	}
 }

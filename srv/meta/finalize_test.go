@@ -47,11 +47,11 @@ func TestFinalizeNeedsEveryMemberOnTheNewRelease(t *testing.T) {
 			t.Fatalf("%s: finalized %v (%v) after the steps %v, want %v", text, finalized, err, steps, want)
 		}
 	}
-	upgraded := dc.UnfinalizedVersion("0.15.0")
+	upgraded := dc.UnfinalizedVersion("0.16.0")
 	register(1, upgraded)
 	register(2, upgraded)
-	register(2, dc.UnfinalizedVersion("0.14.0")) // although all ran the new release
-	refused("second runs 0.14.0")
+	register(2, dc.UnfinalizedVersion("0.15.0")) // although all ran the new release
+	refused("second runs 0.15.0")
 	register(2, upgraded)
 	secondFails = map[finalizeStep]error{stepCheck: dc.Unavailable}
 	refused("second does not answer", stepCheck)
@@ -67,12 +67,12 @@ func TestFinalizeNeedsEveryMemberOnTheNewRelease(t *testing.T) {
 			t.Fatalf("call %d: got %v, %v after the steps %v", i, reply, err, steps)
 		}
 	}
-	if err := o.client(2).Register(t.Context(), "a:1", "0.14.0", nil); !errors.Is(err, dc.Unsupported) {
-		t.Errorf("0.14 registers with a finalized cluster: %v", err)
+	if err := o.client(2).Register(t.Context(), "a:1", "0.15.0", nil); !errors.Is(err, dc.Unsupported) {
+		t.Errorf("0.15 registers with a finalized cluster: %v", err)
 	}
-	register(1, "0.15.1")
+	register(1, "0.16.1")
 	register(2, upgraded) // it has not heard yet
-	if st, err := m.ClusterStatus(t.Context()); err != nil || st.Nodes[1].Version != "0.15.0" {
+	if st, err := m.ClusterStatus(t.Context()); err != nil || st.Nodes[1].Version != "0.16.0" {
 		t.Errorf("the status is %v, %v; want the version that runs", st, err)
 	}
 }

@@ -9,8 +9,8 @@ import (
 // The formats of each release since 0.12 have one gate. The operator opens them (format.go).
 //
 // All gates are in one [dc.Formats]. A tree gets it from [tree.Env.Gates], and passes it on in the Config of its
-// services. Call Check(dc.Format015) on it before proposing or sending anything that 0.14 cannot safely ignore. In
-// tests, cluster.Format(dc.Format014) starts a cluster in which only that gate is closed.
+// services. Call Check(dc.Format016) on it before proposing or sending anything that 0.15 cannot safely ignore. In
+// tests, cluster.Format(dc.Format015) starts a cluster in which only that gate is closed.
 
 var (
 	// format011 is the format version of a cluster that has never been finalized.

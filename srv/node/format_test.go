@@ -47,6 +47,7 @@ var (
 	at013 = formatState{"0.13.0\n", true, 2}
 	at014 = formatState{"0.14.0\n", true, 3}
 	at015 = formatState{"0.15.0\n", true, 4}
+	at016 = formatState{"0.16.0\n", true, 5}
 )
 
 func (f *format) state() formatState {
@@ -127,10 +128,15 @@ func TestAPreparedNodeFollowsTheOutcome(t *testing.T) {
 		answer("no quorum", outcome{err: dc.Unavailable}, formatState{"0.14.0-prepared-from-0.13.0\n", true, 2})
 		answer("finalized", outcome{format: "0.14.0"}, at014)
 
-		prepare(dc.FormatVersion)
+		prepare(dc.Format015.Version())
 		restart()
 		answer("no quorum", outcome{err: dc.Unavailable}, formatState{"0.15.0-prepared-from-0.14.0\n", true, 3})
 		answer("finalized", outcome{format: "0.15.0"}, at015)
+
+		prepare(dc.FormatVersion)
+		restart()
+		answer("no quorum", outcome{err: dc.Unavailable}, formatState{"0.16.0-prepared-from-0.15.0\n", true, 4})
+		answer("finalized", outcome{format: "0.16.0"}, at016)
 	})
 }
 
@@ -148,6 +154,7 @@ func TestTheGatesStayOpenWhateverTheMapSays(t *testing.T) {
 		{"0.12.0", at013},
 		{"0.14.0", at014},
 		{"0.15.0", at015},
+		{"0.16.0", at016},
 	} {
 		groups := []*dcpb.MetaMapGroup{{Id: uint64(dc.MetaGroup), Format: step.format}}
 		f.directory.apply(&dcpb.MetaWatchReply{Reset_: true, Map: &dcpb.MetaMap{Version: uint64(i + 1), Groups: groups}})
@@ -159,7 +166,7 @@ func TestTheGatesStayOpenWhateverTheMapSays(t *testing.T) {
 			t.Fatalf("the start after map %d: got %+v, want %+v", i, got, step.want)
 		}
 	}
-	for _, text := range []string{"0.16.0\n", "0.16.0-prepared-from-0.15.0\n"} {
+	for _, text := range []string{"0.17.0\n", "0.17.0-prepared-from-0.16.0\n"} {
 		if err := os.WriteFile(filepath.Join(dir, formatFile), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}

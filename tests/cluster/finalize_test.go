@@ -77,5 +77,5 @@ func TestAClusterOf012KeepsItsFeaturesAndIsFinalizedWithItsWorkers(t *testing.T)
 			t.Fatalf("finalize: %v, %v", reply, err)
 		}
 	}
-	check("0.15.0\n")
+	check("0.16.0\n")
 }

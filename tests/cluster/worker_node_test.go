@@ -128,7 +128,7 @@ func checkMembership(t *testing.T, w *workerWorld) {
 		{"status", w.idle, dcpb.Meta_Status_FullMethodName, nil, succeeds},
 		{"the format", w.idle, dcpb.Meta_Finalized_FullMethodName, nil, succeeds},
 		{"labels and an old version", w.idle, dcpb.Meta_Register_FullMethodName, &dcpb.MetaRegisterRequest{
-			Address: w.c.nodes[2].address, Version: "0.1.0-running-0.15.0",
+			Address: w.c.nodes[2].address, Version: "0.1.0-running-0.16.0",
 			SetLabels: map[string]string{"trusted": "yes", "gpu": "2"},
 		}, succeeds},
 		{"a claim to lead", w.idle, dcpb.Meta_Heartbeat_FullMethodName, &dcpb.MetaHeartbeatRequest{
@@ -136,7 +136,7 @@ func checkMembership(t *testing.T, w *workerWorld) {
 			Notices: []string{"first\nsecond"},
 		}, succeeds},
 	})
-	nested := &dcpb.MetaRegisterRequest{Address: w.c.nodes[2].address, Version: "x-running-0.1.0-running-0.15.0"}
+	nested := &dcpb.MetaRegisterRequest{Address: w.c.nodes[2].address, Version: "x-running-0.1.0-running-0.16.0"}
 	_, err := w.call(t, w.idle, dc.MetaGroup, dcpb.Meta_Register_FullMethodName, nested)
 	if !errors.Is(err, dc.Invalid) {
 		t.Errorf("a version with an old one inside: %v, want that it is invalid", err)
@@ -154,8 +154,8 @@ func checkMembership(t *testing.T, w *workerWorld) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if version := m.(*dcpb.MetaWatchReply).Map.Nodes[2].Version; version != "0.15.0" {
-		t.Errorf("the map has the worker's version as %q, want 0.15.0", version)
+	if version := m.(*dcpb.MetaWatchReply).Map.Nodes[2].Version; version != "0.16.0" {
+		t.Errorf("the map has the worker's version as %q, want 0.16.0", version)
 	}
 }
 

@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	releaseCommit          = "afd61112"
-	oldVersion, newVersion = "0.14.0", "0.15.0"
+	releaseCommit          = "11baea55"
+	oldVersion, newVersion = "0.15.0", "0.16.0"
 
 	stepTimeout = 3 * time.Minute
 )

@@ -36,7 +36,7 @@ func TestTheAnswerOfRelease012DoesNotCountForFinalizing(t *testing.T) {
 	c := client.New(client.Config{Node: 1, Nodes: daemons{1: dc.FormatVersion.String(), 2: ""}})
 	f := finalizeOn{&tree.Fanout{Self: 1, OnNode: c.OnNode}}
 	// Node 2 has gone back, and has not registered that yet.
-	nodes := []*dcpb.MetaMapNode{{Id: 1, Version: "0.15.0"}, {Id: 2, Version: "0.15.0"}}
+	nodes := []*dcpb.MetaMapNode{{Id: 1, Version: "0.16.0"}, {Id: 2, Version: "0.16.0"}}
 	failed := f.step(t.Context(), dcpb.DaemonFinalizeRequest_STEP_PREPARE, nodes)
 	if len(failed) != 1 || !errors.Is(failed[2], dc.Unsupported) {
 		t.Errorf("got the failures %v, want that only node 2 is too old", failed)

@@ -36,7 +36,7 @@ import (
 
 const (
 	clusterName  = "scale"
-	version      = "0.15.0"
+	version      = "0.16.0"
 	minNodes     = 20
 	zones        = 3
 	nodesPerRack = 40
