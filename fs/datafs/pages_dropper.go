@@ -158,7 +158,7 @@ func (t *mountThread) open(ctx context.Context, do selfcall.Call) error {
 
 // leaveDescriptors leaves the calling thread only those descriptors that Go's runtime may use on any thread: the standard ones, and its poller's.
 func leaveDescriptors() error {
-	time.Sleep(time.Nanosecond) // the poller is made for the first timer, if not before
+	time.AfterFunc(time.Hour, func() {}).Stop() // the poller is made for the first timer, if not before
 	if err := unix.Unshare(unix.CLONE_FILES); err != nil {
 		return err
 	}
