@@ -165,9 +165,18 @@ func (h *handle) join(ctx context.Context, l file.Lock, first bool) error {
 			err = n.dropPages(ctx, h.pages)
 		}
 	}
-	if err == nil {
+	if err == nil && first {
 		f.members.Store(n.ino, m)
 		return nil
+	} else if err == nil {
+		select {
+		case h.pages.Turn <- struct{}{}: // a drop that has begun would wait for the page of a fault, and so for a turn
+			f.members.Store(n.ino, m)
+			<-h.pages.Turn
+			return nil
+		case <-ctx.Done():
+			err = dropError(n.ino, ctx.Err())
+		}
 	}
 	_ = f.cfg.Service.Unlock(ctx, m.lock(turnByte, lastMemberByte)) // it fails only for a part of a range
 	if errors.Is(err, dc.Again) {
