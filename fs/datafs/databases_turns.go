@@ -137,6 +137,11 @@ func (m *member) takeTurn(ctx context.Context) error {
 			if err := cmp.Or(n.refresh(ctx), n.catchUp(ctx, p)); dc.KindOf(err) == dc.Unavailable {
 				return err
 			}
+		} else if p != nil && m.engine == dbindex.LMDB && m.view.reachesPages() && m.mayOwn(ctx, n) {
+			// Before its first page a mapping gets new sizes late, and a load behind the old end is a SIGBUS.
+			if err := n.dropUnless(ctx, p, func() bool { return false }); err != nil {
+				return err
+			}
 		}
 	}
 	return h.asOpener(func(ctx context.Context) error { return m.takeIndex(ctx, h, false) }) // the caller may only read
