@@ -15,7 +15,7 @@ import (
 func (w *world) useDisk(d *dice) (err error) {
 	daemon := dc.WithPrincipal(w.t.Context(), dc.System(0))
 	job := dc.WithPrincipal(w.t.Context(), dc.Principal{Job: "db"})
-	files := func(node dc.NodeID) datafs.Files { return w.kernels[kernelName(node, false)].fs.Files() }
+	files := func(node dc.NodeID) datafs.Files { return w.daemons[node].own.Files() }
 	dir, _, err := w.cluster.Client(1).Make(daemon, file.Make{Dir: file.Root, Name: "d", Mode: file.Dir | 0o755})
 	w.must(err)
 	a, err := files(1).DiskImage(job, dir.Ino)

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -9,8 +10,6 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"missingos/fs/datafs"
-	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
@@ -25,14 +24,15 @@ const (
 	opRelease = 18
 	opFsync   = 20
 	opFlush   = 25
+	opGetLk   = 31
 	opSetLk   = 32
+	opSetLkw  = 33
 )
 
 // A kernel is what Linux has of one file on one FUSE connection. Comments name the functions of Linux that it models.
 type kernel struct {
-	*world
-	fs   *datafs.FS
-	node dc.NodeID
+	*connection
+	ino  file.Ino
 	name string
 
 	beforeDrop, afterDrop time.Duration // for which the thread that drops pages gets no processor
@@ -53,6 +53,7 @@ type kernel struct {
 	writingBack int
 	failures    int         // counts the write-backs that have failed
 	unreported  fuse.Status // AS_EIO
+	sleepers    []*sleeper  // on the futexes in the file
 }
 
 // A descriptor is an open file of one process.
@@ -88,21 +89,23 @@ func (k *kernel) header(opcode, pid uint32) fuse.InHeader {
 
 // request lets other threads run before, during and after a call of the daemon.
 func (k *kernel) request(send func() fuse.Status) fuse.Status {
+	return k.requestThatWaits(func(<-chan struct{}) fuse.Status { return send() })
+}
+
+// requestThatWaits is request for a call that a restart may interrupt, and send again.
+func (k *kernel) requestThatWaits(send func(interrupt <-chan struct{}) fuse.Status) fuse.Status {
 	k.mu.Unlock()
 	defer k.mu.Lock()
 	k.delays.sleep(100 * time.Microsecond)
 	defer k.delays.sleep(100 * time.Microsecond)
-	return send()
+	return k.serve(send)
 }
 
 // notify is fuse_reverse_inval_inode, without pages.
-func (k *kernel) notify(ino uint64, _, _ int64) fuse.Status {
+func (k *kernel) notify() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if file.Ino(ino) == k.ino {
-		k.expireAttr()
-	}
-	return fuse.OK
+	k.expireAttr()
 }
 
 func (k *kernel) expireAttr() { k.attrVersion, k.attrExpiry = k.attrVersion+1, time.Time{} }
@@ -154,8 +157,8 @@ func (k *kernel) open(pid, flags uint32) (*descriptor, fuse.Status) {
 	return &descriptor{k, pid, flags, out.Fh, out.OpenFlags&fuse.FOPEN_DIRECT_IO != 0, failures, 0}, fuse.OK
 }
 
-// drop is the open by which the daemon has the pages dropped.
-func (k *kernel) drop(thread uint32, name string) (st fuse.Status) {
+// drop is the open by which the daemon has the pages dropped. It then wakes the waiters of some futexes.
+func (k *kernel) drop(thread uint32, name string, futexes []int) (st fuse.Status) {
 	time.Sleep(k.beforeDrop)
 	defer time.Sleep(k.afterDrop)
 	k.mu.Lock()
@@ -167,9 +170,13 @@ func (k *kernel) drop(thread uint32, name string) (st fuse.Status) {
 		st, _ := k.fs.LookupDropped(nil, &in, name, &out)
 		return st
 	})
-	if st.Ok() {
-		k.takeAttr(&out.Attr, out.AttrTimeout(), version)
-		_, st = k.open(thread, unix.O_RDONLY)
+	if !st.Ok() {
+		return st
+	}
+	k.takeAttr(&out.Attr, out.AttrTimeout(), version)
+	d, st := k.open(thread, unix.O_RDONLY)
+	for i := 0; st.Ok() && i < len(futexes); i++ {
+		st = d.futexWake(int64(futexes[i]), math.MaxInt)
 	}
 	return st
 }
@@ -179,8 +186,9 @@ func (d *descriptor) sendRead(off, length int64, flags uint32) (data []byte, _ f
 		InHeader: d.header(opRead, d.pid), Fh: d.fh, Offset: uint64(off), Size: uint32(length),
 		ReadFlags: flags, Flags: d.flags,
 	}
-	st := d.request(func() fuse.Status {
-		result, st := d.fs.Read(nil, &in, make([]byte, length))
+	st := d.requestThatWaits(func(interrupt <-chan struct{}) fuse.Status {
+		in := in // the daemon may change it
+		result, st := d.fs.Read(interrupt, &in, make([]byte, length))
 		if st.Ok() {
 			data, st = result.Bytes(nil)
 		}
@@ -206,18 +214,18 @@ func (d *descriptor) sendWrite(off int64, data []byte, flags uint32) fuse.Status
 	})
 }
 
-// read is fuse_file_read_iter, for the whole file.
-func (d *descriptor) read() (data []byte, st fuse.Status) {
+// read is fuse_file_read_iter, from the beginning of the file.
+func (d *descriptor) read(length int64) (data []byte, st fuse.Status) {
 	if d.direct {
 		if st := d.writeAndWait(0, file.MaxFileBytes); !st.Ok() {
 			return nil, st
 		}
-		return d.sendRead(0, d.plan.maxBytes(), fuse.READ_LOCKOWNER)
+		return d.sendRead(0, length, fuse.READ_LOCKOWNER)
 	}
 	if d.toldSize, st = d.stat(d.pid, d.fh); !st.Ok() {
 		return nil, st
 	}
-	for off := int64(0); off < d.size && off == int64(len(data)); off += pageBytes {
+	for off := int64(0); off < min(d.size, length) && off == int64(len(data)); off += pageBytes {
 		p, st := d.fill(off)
 		if !st.Ok() {
 			return nil, st
@@ -295,12 +303,35 @@ func (d *descriptor) setLock(kind uint32) fuse.Status {
 	return d.request(func() fuse.Status { return d.fs.SetLk(nil, &in) })
 }
 
+// lockByte is fuse_setlk for one byte.
+func (d *descriptor) lockByte(opcode, kind uint32, at uint64) fuse.Status {
+	in := d.lockRequest(opcode, kind, at)
+	return d.requestThatWaits(func(interrupt <-chan struct{}) fuse.Status {
+		if opcode == opSetLkw {
+			return d.fs.SetLkw(interrupt, &in)
+		}
+		return d.fs.SetLk(interrupt, &in)
+	})
+}
+
+// testByte is fuse_getlk. It gives the kind of the lock that is in the way of an exclusive one.
+func (d *descriptor) testByte(at uint64) (kind uint32, _ fuse.Status) {
+	in, out := d.lockRequest(opGetLk, unix.F_WRLCK, at), fuse.LkOut{}
+	st := d.requestThatWaits(func(interrupt <-chan struct{}) fuse.Status { return d.fs.GetLk(interrupt, &in, &out) })
+	return out.Lk.Typ, st
+}
+
+func (d *descriptor) lockRequest(opcode, kind uint32, at uint64) fuse.LkIn {
+	lock := fuse.FileLock{Start: at, End: at, Typ: kind, Pid: d.pid}
+	return fuse.LkIn{InHeader: d.header(opcode, d.pid), Fh: d.fh, Owner: uint64(d.pid), Lk: lock}
+}
+
 // close is munmap, fuse_flush and fuse_release. It does not wait for the last.
 func (d *descriptor) close() fuse.Status {
 	st := d.writeAndWait(0, file.MaxFileBytes)
 	if i := slices.Index(d.mappers, d); i >= 0 {
 		d.mappers = slices.Delete(d.mappers, i, i+1)
-		d.showMapping(d.pid, false)
+		d.showMapping(d.pid, d.ino, "")
 		d.await(func() bool { return d.writingBack == 0 }) // one may use this handle
 	}
 	if st = cmp.Or(st, d.takeError()); st.Ok() {
@@ -309,7 +340,10 @@ func (d *descriptor) close() fuse.Status {
 	}
 	d.running.Go(func() {
 		d.delays.sleep(time.Millisecond)
-		d.fs.Release(nil, &fuse.ReleaseIn{InHeader: d.header(opRelease, 0), Fh: d.fh})
+		d.serve(func(<-chan struct{}) fuse.Status {
+			d.fs.Release(nil, &fuse.ReleaseIn{InHeader: d.header(opRelease, 0), Fh: d.fh})
+			return fuse.OK
+		})
 	})
 	return st
 }

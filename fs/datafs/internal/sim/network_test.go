@@ -26,6 +26,8 @@ const (
 	lateRequests faultKind = "late requests" // they arrive seconds later
 	signals      faultKind = "signals"       // its writes are interrupted
 	newLeader    faultKind = "new leader"    // who knows of no claims
+	slowCalls    faultKind = "slow calls"    // some of its calls take long, and others overtake them
+	slowOpens    faultKind = "slow opens"    // only its opens do
 )
 
 // An outage is faults that follow each other.
@@ -112,7 +114,7 @@ type line struct {
 
 func (l line) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
 	l.delays.sleep(time.Millisecond)
-	defer l.delays.sleep(time.Millisecond)
+	defer l.delays.sleep(time.Millisecond + l.plan.latency)
 	name := path.Base(method)
 	changes := slices.Contains([]string{"Commit", "Append", "SetAttr", "Lock"}, name)
 	deliver := func(ctx context.Context, args, reply any) error {
@@ -136,6 +138,9 @@ func (l line) Invoke(ctx context.Context, method string, args, reply any, opts .
 			defer cancel()
 			_ = deliver(ctx, args, reply)
 		})
+	case fault == slowCalls && l.delays.oneIn(4), fault == slowOpens && name == "Open":
+		retry.Sleep(ctx, l.delays.upTo(time.Second/2))
+		return deliver(ctx, args, reply)
 	default:
 		return deliver(ctx, args, reply)
 	}

@@ -102,14 +102,39 @@ func (d *descriptor) writeThrough(off int64, data []byte) (end int64, _ fuse.Sta
 	return off, fuse.OK
 }
 
+// mmap is fuse_file_mmap. perms are as in /proc.
+func (d *descriptor) mmap(perms string) {
+	if d.direct {
+		d.invalidate(0, file.MaxFileBytes)
+	}
+	d.mappers = append(d.mappers, d)
+	d.showMapping(d.pid, d.ino, perms)
+}
+
+// touch gives the mapped bytes from off to the end of their page, after a fault if need be. They can be used until the
+// caller next waits.
+func (d *descriptor) touch(off int64, stores bool) ([]byte, fuse.Status) {
+	for off-off%pageBytes < d.size {
+		p, st := d.fill(off)
+		if !st.Ok() {
+			return nil, st
+		}
+		d.await(func() bool { return !p.locked && !(stores && p.inTransit) })
+		if d.pages[p.off] != p {
+			continue
+		}
+		if stores && len(p.stores) == 0 {
+			p.stores = []*call{{kind: store}}
+		}
+		return p.data[off-p.off:], fuse.OK
+	}
+	return nil, beyondEnd
+}
+
 // store writes one cell through a shared mapping, which the first call makes.
 func (d *descriptor) store(c *call) fuse.Status {
 	if !slices.Contains(d.mappers, d) {
-		if d.direct { // fuse_file_mmap
-			d.invalidate(0, file.MaxFileBytes)
-		}
-		d.mappers = append(d.mappers, d)
-		d.showMapping(d.pid, true)
+		d.mmap("rw-s")
 	}
 	for off := int64(c.from) * cellBytes; off < d.size; {
 		p, st := d.fill(off)

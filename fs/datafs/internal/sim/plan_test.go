@@ -51,6 +51,8 @@ type plan struct {
 	steps     int           // of each process; all values must fit into a byte
 	outages   []outage
 	roles     []role
+	attempts  bool          // tasks have them, so the daemon can end a task
+	latency   time.Duration // that each call between nodes may take in addition
 }
 
 // A role is what one process does.

@@ -88,7 +88,7 @@ func (p *process) syscall(c *call) fuse.Status {
 	case truncate:
 		return d.truncate(int64(c.size) * cellBytes)
 	case read:
-		data, st := d.read()
+		data, st := d.read(d.plan.maxBytes())
 		c.cells = cellsOf(data)
 		c.size, c.toldSize = len(c.cells), int(d.toldSize/cellBytes)
 		return st

@@ -16,8 +16,9 @@ import (
 )
 
 const (
-	gateSeeds   = 800
-	maxFailures = 20
+	gateSeeds     = 800
+	databaseSeeds = 200
+	maxFailures   = 20
 )
 
 func TestMain(m *testing.M) {
@@ -29,7 +30,12 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-func TestRandomCallsUnderFaults(t *testing.T) {
+func TestRandomCallsUnderFaults(t *testing.T) { search(t, gateSeeds, run) }
+
+func TestDatabasesUnderFaults(t *testing.T) { search(t, databaseSeeds, runDatabase) }
+
+// search runs the first seeds, or those that the environment asks for.
+func search(t *testing.T, seeds uint64, run func(*testing.T, uint64)) {
 	failures, failFast := 0, flag.Lookup("test.failfast").Value.String() == "true"
 	try := func(seed uint64) {
 		if !t.Run(fmt.Sprint(seed), func(t *testing.T) { synctest.Test(t, func(t *testing.T) { run(t, seed) }) }) {
@@ -49,7 +55,7 @@ func TestRandomCallsUnderFaults(t *testing.T) {
 			try(uint64(rand.Uint32()))
 		}
 	} else {
-		for seed := range uint64(gateSeeds) {
+		for seed := range seeds {
 			try(seed)
 		}
 	}

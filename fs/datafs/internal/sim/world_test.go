@@ -5,6 +5,9 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -15,10 +18,8 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 
-	"missingos/fs/datafs"
 	"missingos/fs/datafs/internal/host"
 	"missingos/fs/internal/selfcall"
-	"missingos/fs/synth"
 	"missingos/srv/data/datatest"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -26,16 +27,18 @@ import (
 
 // A world is the cluster of one run. There is one at a time, since it replaces the variables of package host.
 type world struct {
-	t         *testing.T
-	plan      plan
-	history   *history
-	delays    *dice
-	dir       string // in the place of /proc
-	cluster   *datatest.Cluster
-	links     [nodes + 1]link
-	kernels   map[string]*kernel
-	ino       file.Ino
-	processes int
+	t           *testing.T
+	plan        plan
+	history     *history
+	delays      *dice
+	dir         string // in the place of /proc
+	cluster     *datatest.Cluster
+	links       [nodes + 1]link
+	daemons     [nodes + 1]*daemon
+	connections map[string]*connection
+	names       map[file.Ino]string // of the files, which are all made first
+	kernels     map[string]*kernel  // of the file "f", by connection
+	processes   int
 
 	firstFault chan struct{} // closed by noteFault
 	noteFault  func()
@@ -49,7 +52,8 @@ func newWorld(t *testing.T, p plan, d *dice) *world {
 	t.Cleanup(func() { time.Sleep(time.Minute) }) // the clock stops with the test, and the network may still be waiting
 	w := &world{
 		t: t, plan: p, history: &history{start: time.Now()}, delays: d.split(), dir: t.TempDir(),
-		kernels: map[string]*kernel{}, firstFault: make(chan struct{}), electing: make(chan struct{}, 1),
+		connections: map[string]*connection{}, names: map[file.Ino]string{}, kernels: map[string]*kernel{},
+		firstFault: make(chan struct{}), electing: make(chan struct{}, 1),
 	}
 	w.noteFault = sync.OnceFunc(func() { close(w.firstFault) })
 	proc, err := procfs.NewFS(w.dir)
@@ -60,18 +64,7 @@ func newWorld(t *testing.T, p plan, d *dice) *world {
 	}
 	w.cluster = datatest.New(t, nodes, datatest.Groups(1), datatest.LongLeases(), datatest.Over(over))
 	for _, node := range w.cluster.Nodes() {
-		own := datafs.New(datafs.Config{
-			Service: w.cluster.Files(node), Node: node, Path: filepath.Join(w.dir, kernelName(node, false), "data"),
-		})
-		w.attach(own, node, false)
-		guest := &synth.Guest{Root: filepath.Join(w.dir, kernelName(node, true))}
-		task, leave := own.Guest(synth.NewGuestDoor(node, nil, guest), nil)
-		task.(*datafs.FS).BeginTask(guest, false)
-		w.attach(task.(*datafs.FS), node, true)
-		t.Cleanup(func() {
-			leave()
-			w.must(own.Close(context.Background()))
-		})
+		w.boot(node)
 	}
 	return w
 }
@@ -89,41 +82,47 @@ func kernelName(node dc.NodeID, task bool) string {
 	return node.String()
 }
 
-func (w *world) attach(fs *datafs.FS, node dc.NodeID, task bool) {
-	k := &kernel{world: w, fs: fs, node: node, name: kernelName(node, task), pages: map[int64]*page{}}
-	k.changed, w.kernels[k.name] = sync.NewCond(&k.mu), k
-	k.beforeDrop, k.afterDrop = w.delays.upTo(1+w.plan.dropDelay), w.delays.upTo(1+w.plan.dropDelay)
-	linux66 := fuse.InitIn{Major: 7, Minor: 39, Flags: fuse.CAP_INIT_EXT, Flags2: fuse.CAP_DIRECT_IO_ALLOW_MMAP >> 32}
-	fs.Attach(&linux66, k.notify, false, false)
-}
-
 // openInMount is host.Open. The calling thread has no descriptors, so another serves its requests.
-func (w *world) openInMount(c selfcall.Call) (fd int, _ error) {
-	thread, done := uint32(unix.Gettid()), make(chan fuse.Status)
-	go func() { done <- w.kernels[filepath.Base(string(c.Dir))].drop(thread, string(c.Name)) }()
-	if st := <-done; !st.Ok() {
-		return -1, unix.Errno(st)
+func (w *world) openInMount(call selfcall.Call) (fd int, _ error) {
+	c, name := w.connections[filepath.Base(string(call.Dir))], string(call.Name)
+	ino, _ := strconv.ParseUint(name[strings.LastIndexByte(name, '-')+1:], 10, 64)
+	thread, done := uint32(unix.Gettid()), make(chan fuse.Status, 1)
+	go func() { done <- c.file(file.Ino(ino)).drop(thread, name, call.Wake) }()
+	select {
+	case st := <-done:
+		if !st.Ok() {
+			return -1, unix.Errno(st)
+		}
+		return -1, nil
+	case <-c.daemonEnd(): // a real daemon kills the process that makes the call
+		return -1, unix.EINTR
 	}
-	return -1, nil
 }
 
-// showMapping writes a process's file "maps". The mounts have no devices, so a mapping counts for all of them.
-func (w *world) showMapping(pid uint32, mapped bool) {
-	dir, text := filepath.Join(w.dir, fmt.Sprint(pid)), ""
-	if mapped {
-		text = fmt.Sprintf("1000-9000 rw-s 00000000 00:01 %d /dc/data/f\n", w.ino)
-	}
+// showMapping writes a process's file "maps". Without perms, the mapping has ended. The mounts have no devices, so a
+// mapping counts for all of them.
+func (w *world) showMapping(pid uint32, ino file.Ino, perms string) {
+	dir := filepath.Join(w.dir, fmt.Sprint(pid))
 	w.must(os.MkdirAll(dir, 0o755))
-	w.must(os.WriteFile(filepath.Join(dir, "maps"), []byte(text), 0o644))
+	text, _ := os.ReadFile(filepath.Join(dir, "maps")) // the process may be new
+	tail := fmt.Sprintf(" 00000000 00:01 %d /dc/data/%s\n", ino, w.names[ino])
+	lines := slices.Collect(strings.Lines(string(text)))
+	lines = slices.DeleteFunc(lines, func(line string) bool { return strings.HasSuffix(line, tail) })
+	if perms != "" {
+		lines = append(lines, "1000-9000 "+perms+tail)
+	}
+	w.must(os.WriteFile(filepath.Join(dir, "maps"), []byte(strings.Join(lines, "")), 0o644))
 }
 
 // withFaults waits for the processes while some nodes have faults, and then until the cluster has recovered.
-func (w *world) withFaults(d *dice, victims ...dc.NodeID) {
+func (w *world) withFaults(d *dice, victims ...dc.NodeID) { w.whileDisturbed(d, w.disturb, victims) }
+
+func (w *world) whileDisturbed(d *dice, disturb func(context.Context, *dice, dc.NodeID), victims []dc.NodeID) {
 	ctx, stop := context.WithCancel(w.t.Context())
 	var faults sync.WaitGroup
 	for _, node := range victims {
 		d := d.split()
-		faults.Go(func() { w.disturb(ctx, d, node) })
+		faults.Go(func() { disturb(ctx, d, node) })
 	}
 	stuck := time.AfterFunc(time.Hour, func() { panic(fmt.Sprintf("%s: a call hangs\n%v", w.t.Name(), w.history)) })
 	w.running.Wait()
@@ -160,11 +159,23 @@ func (w *world) once(node dc.NodeID, flags uint32, calls ...*call) {
 	}
 }
 
-func (w *world) makeFile() {
+// create makes an empty file, and has each connection know it.
+func (w *world) create(name string) file.Ino {
 	ctx := dc.WithPrincipal(w.t.Context(), dc.System(1))
-	a, _, err := w.cluster.Client(1).Make(ctx, file.Make{Dir: file.Root, Name: "f", Mode: file.Regular | 0o666})
+	a, _, err := w.cluster.Client(1).Make(ctx, file.Make{Dir: file.Root, Name: name, Mode: file.Regular | 0o666})
 	w.must(err)
-	w.ino = a.Ino
+	w.names[a.Ino] = name
+	for _, c := range w.connections {
+		c.addFile(a.Ino)
+	}
+	return a.Ino
+}
+
+func (w *world) makeFile() {
+	ino := w.create("f")
+	for name, c := range w.connections {
+		w.kernels[name] = c.file(ino)
+	}
 	w.once(1, unix.O_WRONLY, &call{kind: truncate}, &call{kind: pwrite, to: w.plan.cells})
 	w.running.Wait()
 }
