@@ -172,8 +172,17 @@ test-gate: export DC_TESTS = gate
 test-gate: deps build timed ## those of them that gate a landing: tests/gate.list (needs root)
 	@$(call parts,$(PARTS))
 
-test-last-release: deps build ## the scripts and guides of RELEASE_COMMIT on today's programs (needs root, git history)
-	@GO='$(GO)' tests/tools/last-release $(RELEASE_COMMIT) '$(value RUN)'
+# CELLS alone chooses only the table, and RUN alone only the scripts. The table takes several commits.
+test-last-release: deps build ## compare with RELEASE_COMMIT: programs [CELLS=.], its scripts [RUN=.] (needs root)
+	@status=0; cells='$(value CELLS)' run='$(value RUN)'; \
+	if [[ $$cells || ! $$run ]]; then \
+		GO='$(GO)' tests/tools/deps released && $(GO) run ./tests/released -run "$$cells" $(RELEASE_COMMIT) || status=1; \
+	fi; \
+	if [[ $$run || ! $$cells ]]; then \
+		GO='$(GO)' tests/tools/last-release $(firstword $(RELEASE_COMMIT)) "$$run" || status=1; \
+		[ $$status = 0 ] || echo "test-last-release has failed; the table's verdict comes before the scripts' output"; \
+	fi; \
+	exit $$status
 
 fuzz: timed ## every fuzz target in turn; they share the time that FOR says
 	@$(SUITE) fuzz '$(FOR)' $(TEST) -parallel $$(nproc)
