@@ -35,9 +35,12 @@ func TestRecord(t *testing.T) {
 func recordNode(t *testing.T, release string) {
 	m := newMachine(t)
 	command(t, *recordDaemon, "init", "--dir", m.dir, "--name", "n1", "--listen", "127.0.0.1:0", "--mount", m.mount)
+	// Builds need this. Later starts lack it, as those of today's code do, because it gives the node a label.
+	t.Setenv("DCD_NESTED_CONTAINERS", "true")
 	m.startRelease()
 	m.run(release, "write")
 	m.stop(syscall.SIGINT)
+	t.Setenv("DCD_NESTED_CONTAINERS", "false")
 	m.startRelease()
 	m.run(release, "write-more")
 	m.stop(syscall.SIGKILL)
@@ -74,6 +77,14 @@ func saveRecording(t *testing.T, release string) {
 // pack leaves out the directories of ended tasks, which name cgroups and processes of this machine. Their output is in
 // /dc/data.
 func (m *machine) pack(archive string) {
+	// The keeper outlives a killed daemon, and tar would fail if it removed its socket meanwhile.
+	for deadline := time.Now().Add(stepTimeout); ; time.Sleep(50 * time.Millisecond) {
+		if _, err := os.Stat(m.dir + "/keeper.sock"); err != nil {
+			break
+		} else if time.Now().After(deadline) {
+			m.t.Fatal("the keeper still runs")
+		}
+	}
 	command(m.t, "tar", "-czf", archive, "-C", m.dir, "--sparse", "--sort=name",
 		"--exclude=./tasks", "--exclude=./dcd.sock", ".")
 }

@@ -90,3 +90,9 @@ slots() { dcctl data slots | awk 'NR > 1 { print $1, $2 }'; }
 
 # has_code CODE FILE: succeed if the file's first block has all pieces of that code.
 has_code() { grep -qP "^0\t[^-]*\t\Q$1\E$" "${2%/*}/.dc/pieces/${2##*/}"; }
+
+# group_gids USER: print the gids that the user has from the groups of /dc/auth.
+group_gids() { sed -n 's/^group-gids //p' "auth/users/$1/status"; }
+
+# public_buckets: print each bucket that has a policy, with its user, its state and what it grants.
+public_buckets() { dcctl s3 public | awk 'NR > 1 { print $1, $2, $3, $5 }'; }

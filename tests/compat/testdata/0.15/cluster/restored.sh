@@ -1,0 +1,3 @@
+# Print what is also in a backup.
+
+. "$testdata/0.14/cluster/restored.sh"
