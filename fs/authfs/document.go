@@ -137,6 +137,13 @@ func (h *documentHandle) Content(ctx context.Context) ([]byte, error) {
 	return content, err
 }
 
+// ForgetReads makes the next read fetch the document.
+func (h *documentHandle) ForgetReads() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.seen = nil
+}
+
 func (h *documentHandle) Read(ctx context.Context, dst []byte, off int64) (_ int, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

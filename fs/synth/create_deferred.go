@@ -58,6 +58,7 @@ func (s *Server) commit(cancel <-chan struct{}, c *creation) {
 		defer s.mu.Unlock()
 		s.handles[o.number] = o
 		s.completers.add(o.number, o)
+		s.held.add(o)
 		e.node, e.creation = f.Node, nil
 		if _, known := s.byKey[e.key]; !known && s.nodes[c.node] == e {
 			s.byKey[e.key], e.shared = c.node, true

@@ -2,282 +2,272 @@ package synth
 
 import (
 	"context"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/synth/internal/copies"
 	"missingos/srv/dc"
 	"missingos/srv/dc/retry"
 )
 
-// Direct I/O covers only read(2). sendfile(2), splice(2) and copy_file_range(2) end at the size of the kernel's inode,
-// and read through its pages. All descriptors of the inode share both, and every answer with attributes sets the size.
-// This file follows that state, and pages.go acts on it. See docs/design/synthetic.md#sendfile-and-splice.
+// Package copies decides what the kernel's size and pages of a file may be. This file gives it a lock and a clock, and
+// performs its actions. See docs/design/synthetic.md#sendfile-and-splice.
 
-// firstReadWait is for how long a descriptor that has not been used is expected to begin a copy.
-const firstReadWait = 2 * time.Second
-
-// readerWait is for how long after its open a reader holds up a writer, which then gets another inode.
-const readerWait = 50 * time.Millisecond
-
-// A stamp is what the kernel has been told of a file.
-type stamp struct {
-	size, modified int64
-	perm           permission
-}
-
-type permission struct{ mode, uid, gid uint32 }
-
-func stampOf(a *fuse.Attr) stamp {
-	return stamp{int64(a.Size), a.ModTime().UnixNano(), permission{a.Mode, a.Uid, a.Gid}}
-}
+// copyPoll is how often a request that waits for the end of a copy looks for it.
+const copyPoll = copies.ReaderWait / 200
 
 // A kernelInode is the state of one node id in the kernel.
 type kernelInode struct {
-	mu        sync.Mutex
-	told      stamp
-	known     bool // this daemon has told it something
-	truncated bool // told.size is that of O_TRUNC, and not of the value
-	size      kernelSize
-
-	opens   int
-	unread  int          // how many were opened for reading, however long ago, and have done nothing but copy
-	unused  []*inodeUser // those of them that were opened within firstReadWait, oldest first
-	writers int
-	copy    *pagedCopy
-
-	unsized int  // how many users need the size raised
-	raised  bool // the kernel has raisedSize in place of 0
-	// sharable says that further readers may use the raised size. Lookups of one name that each give another inode
-	// undo each other, so their work grows with the square of the number of threads.
-	sharable   bool
-	diverted   int // how many lookups the raised size has sent to another inode since divertedAt
-	divertedAt time.Time
+	mu      sync.Mutex
+	state   copies.Inode
+	targets map[*copies.User]statTarget // of the users whose handle is one
 }
 
-// A pagedCopy is the one version of a file that the inode's pages may have, while somebody may be copying it.
-type pagedCopy struct {
-	content  []byte
-	stamp    stamp
-	public   bool // all readers get the same content, and its stamp changes with it
-	outdated bool
-	users    []*inodeUser
-	ended    chan struct{}
-	// dropPages takes the pages from the inode. A pipe may still have them, and a smaller size would zero their end.
-	// It is nil if an answer is under way that the kernel must apply, and that drops them too.
-	dropPages func()
+// An inodeUser is an open file of a kernelInode, whose mutex guards its state.
+type inodeUser struct {
+	server *Server
+	node   uint64
+	inode  *kernelInode
+	state  *copies.User
 }
 
-// open adds a user. If mayRefuse, it returns nil for one that would disturb a copy, or whose own would be disturbed.
-// unsized says that the size is to be raised if it is 0, for which the user must be alone.
-func (k *kernelInode) open(h *fuse.InHeader, flags uint32, unsized, mayRefuse bool) *inodeUser {
+func stampOf(a *fuse.Attr) copies.Stamp {
+	perm := copies.Permission{Mode: a.Mode, UID: a.Uid, GID: a.Gid}
+	return copies.Stamp{Size: int64(a.Size), Modified: a.ModTime().UnixNano(), Perm: perm}
+}
+
+func requestOf(h *fuse.InHeader) copies.Request {
+	return copies.Request{Thread: h.Pid, UID: h.Uid, Unique: h.Unique, At: time.Now()}
+}
+
+// perform does what an event has asked for. It waits for the reads of pages, so the caller must hold no lock.
+func (s *Server) perform(node uint64, k *kernelInode, a copies.Actions) {
+	if !a.DropPages {
+		return
+	}
+	serves := !s.door.ending.Load() // or the read of a locked page might never end
+	if serves {
+		s.kernel.dropPages(node)
+	}
+	if serves && a.GrowTo > 0 {
+		s.kernel.growTo(node, a.GrowTo)
+		s.kernel.dropPages(node) // a mapping may have read the page into which that has stored
+	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.expireLocked()
-	k.size.hear(h)
+	k.state.Done(time.Now(), serves)
+}
+
+// await returns once a condition on the state is false, or the limit has passed.
+func (k *kernelInode) await(ctx context.Context, limit time.Duration, waits func() bool) {
+	for began := time.Now(); ; {
+		k.mu.Lock()
+		again := waits()
+		k.mu.Unlock()
+		if !again || time.Since(began) >= limit || ctx.Err() != nil {
+			return
+		}
+		retry.Sleep(ctx, max(copyPoll, time.Since(began)/16))
+	}
+}
+
+// open is [copies.Inode.Open].
+func (s *Server) open(node uint64, k *kernelInode, h *fuse.InHeader, flags uint32, unsized, mayRefuse bool) *inodeUser {
 	truncates := flags&unix.O_TRUNC != 0
-	u := &inodeUser{inode: k, opener: h.Pid, uid: h.Uid, openedAt: time.Now(), writing: writes(flags) || truncates}
-	u.unsized = unsized && k.told.size == 0
-	joins := k.copy != nil && k.copy.public && !k.copy.outdated && !u.writing
-	conflicts := k.copy != nil && !joins ||
-		k.unsized > 0 || u.unsized && (k.opens > 0 || k.size.beingEntered()) ||
-		truncates && k.unread > 0 && k.told.size > 0 ||
-		!u.writing && (k.writers > 0 || k.truncated || !k.size.certain)
-	shares := k.sharable && u.unsized && !truncates
-	if conflicts && mayRefuse && !shares {
+	mode := copies.Mode{Writes: writes(flags), Truncates: truncates, Unsized: unsized, MayRefuse: mayRefuse}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	state := k.state.Open(requestOf(h), mode)
+	if state == nil {
 		return nil
 	}
-	if k.opens++; u.unsized {
-		k.unsized++
-	}
-	if u.writing {
-		k.writers++
-	} else {
-		k.unused, u.unread = append(k.unused, u), true
-		k.unread++
-	}
-	if joins {
-		k.copy.users = append(k.copy.users, u)
-	}
-	if truncates {
-		k.tellLocked(h, setsSize, stamp{perm: k.told.perm})
-		k.truncated = true
-	}
-	return u
+	return &inodeUser{server: s, node: node, inode: k, state: state}
 }
 
 // awaitReaders lets the readers that have just opened the inode finish, so that a writer in a thread can have it too.
-// The writer of a watched file gets no other.
 func (k *kernelInode) awaitReaders(ctx context.Context, thread uint32, truncates bool) {
-	recent := func(u *inodeUser) bool {
-		return (u.opener != thread || u.closed) && time.Since(u.openedAt) < readerWait
-	}
+	k.mu.Lock()
+	k.state.WriterWaits()
+	k.mu.Unlock()
+	k.await(ctx, copies.ReaderWait, func() bool {
+		return k.state.HoldsUp(copies.Request{Thread: thread, At: time.Now()}, truncates)
+	})
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.writers++ // later readers get another inode
-	defer func() { k.writers-- }()
-	for began := time.Now(); time.Since(began) < readerWait; {
-		copies := k.copy != nil && (len(k.copy.users) == 0 || slices.ContainsFunc(k.copy.users, recent))
-		mayCopy := truncates && k.told.size > 0 && slices.ContainsFunc(k.unused, recent)
-		if !copies && !mayCopy || ctx.Err() != nil {
-			return
-		}
-		k.mu.Unlock()
-		retry.Sleep(ctx, readerWait/200)
-		k.mu.Lock()
-	}
+	k.state.WriterGoesOn()
 }
 
-func (k *kernelInode) expireLocked() {
-	for len(k.unused) > 0 && time.Since(k.unused[0].openedAt) > firstReadWait {
-		k.unused = k.unused[1:]
-	}
-}
-
-// tellLocked notes attributes that the kernel is about to get, in the answer to h.
-func (k *kernelInode) tellLocked(h *fuse.InHeader, kind answerKind, s stamp) {
-	k.size.tell(h, kind, s.size)
-	k.told, k.known, k.raised, k.truncated = s, true, false, false
-	if k.copy != nil && s != k.copy.stamp {
-		k.copy.outdated = true
-	}
-}
-
-// setAttr notes the answer to a SETATTR, which the kernel applies in any case.
-func (k *kernelInode) setAttr(h *fuse.InHeader, s stamp) {
+// look is [copies.Inode.Look].
+func (s *Server) look(node uint64, k *kernelInode, h *fuse.InHeader, stamp copies.Stamp) {
 	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.protectsLocked(s, func(u *inodeUser) bool { return u.copiesIn(h.Pid) })
-	k.tellLocked(h, setsSize, s)
+	actions := k.state.Look(requestOf(h), stamp)
+	k.mu.Unlock()
+	s.perform(node, k, actions)
 }
 
 // lookUp notes the answer to a lookup. It returns false if that would disturb a copy, and needs another inode.
-func (k *kernelInode) lookUp(h *fuse.InHeader, s stamp) bool {
+func (s *Server) lookUp(node uint64, k *kernelInode, h *fuse.InHeader, stamp copies.Stamp) bool {
+	s.look(node, k, h, stamp)
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.unsized > 0 || k.protectsLocked(s, func(u *inodeUser) bool { return u.copiesIn(h.Pid) }) {
-		return false
-	}
-	k.tellLocked(h, mayBeUnused, s)
-	return true
+	return k.state.LookUp(requestOf(h), stamp)
 }
 
-// shareInstead counts a lookup that would need another inode, and tells whether it should get this one after all.
+func (k *kernelInode) lookUpAnyway(h *fuse.InHeader, stamp copies.Stamp) (hide bool) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.state.LookUpAnyway(requestOf(h), stamp)
+}
+
 func (k *kernelInode) shareInstead() bool {
-	const maxDiverted = 256 // in a second
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if time.Since(k.divertedAt) > time.Second {
-		k.diverted, k.divertedAt = 0, time.Now()
-	}
-	k.diverted++
-	k.sharable = k.sharable || k.unsized > 0 && k.diverted > maxDiverted
-	return k.sharable
+	return k.state.ShareInstead(time.Now())
 }
 
-// protectsLocked tells whether the file has changed under a copy. The users for which restarts is true have asked for
-// its new size, and so are done with the old content.
-func (k *kernelInode) protectsLocked(s stamp, restarts func(*inodeUser) bool) bool {
-	if k.copy == nil || s == k.copy.stamp {
-		return false
-	}
-	k.copy.outdated = true
-	k.leaveCopyLocked(restarts)
-	return k.copy != nil
-}
-
-// leaveCopyLocked ends the copy with its last user. It releases the lock to drop the pages, unless a copier has left,
-// whose reads ahead might still have some of them locked.
-func (k *kernelInode) leaveCopyLocked(leaves func(*inodeUser) bool) {
-	c, reading := k.copy, false
-	if c == nil || len(c.users) == 0 {
-		return
-	}
-	c.users = slices.DeleteFunc(c.users, func(u *inodeUser) bool {
-		left := leaves(u)
-		reading = reading || left && u.copier != 0
-		return left
-	})
-	if len(c.users) > 0 {
-		return
-	}
-	if c.outdated = true; !reading && c.dropPages != nil {
-		drop := c.dropPages
-		k.mu.Unlock()
-		drop()
-		k.mu.Lock()
-		k.size.dropped()
-	}
-	k.copy = nil
-	close(c.ended)
-}
-
-// getAttr notes the answer to a GETATTR, or returns true if the kernel must not apply it. That of SEEK_END is always
-// applied, as are new permissions.
-func (k *kernelInode) getAttr(ctx context.Context, h *fuse.InHeader, s stamp, seeks bool) (hide bool) {
+// noteSetAttr notes the answer to a SETATTR.
+func (s *Server) noteSetAttr(k *kernelInode, h *fuse.InHeader, stamp copies.Stamp) {
+	s.look(h.NodeId, k, h, stamp)
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	lookedUp := k.size.hear(h)
-	var left []*inodeUser
-	restarts := func(u *inodeUser) bool {
-		own := u.copiesIn(h.Pid) || !lookedUp && (k.opens == 1 || u.copier == 0 && u.opener == h.Pid)
-		if own && u.copier == 0 {
-			left = append(left, u)
-		}
-		return own
-	}
-	c := k.copy
-	if c != nil && seeks && s != c.stamp {
-		c.dropPages = nil
-	}
-	if k.protectsLocked(s, restarts) && (len(left) > 0 || seeks && s.size != k.told.size) {
-		k.awaitCopyLocked(ctx, c, left)
-	}
-	return k.answerLocked(h, setsSize, s, seeks)
+	k.state.SetAttr(requestOf(h), stamp)
 }
 
-// answer notes attributes for a thread that must have this inode, or returns true if the kernel must not apply them.
-func (k *kernelInode) answer(h *fuse.InHeader, kind answerKind, s stamp) (hide bool) {
+// getAttr notes the answer to a GETATTR or STATX. It may first wait a moment for the end of a copy.
+func (s *Server) getAttr(
+	ctx context.Context, k *kernelInode, h *fuse.InHeader, stamp copies.Stamp, seeks bool,
+) (_ copies.Verdict, byName bool) {
 	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.answerLocked(h, kind, s, false)
-}
-
-func (k *kernelInode) answerLocked(h *fuse.InHeader, kind answerKind, s stamp, seeks bool) (hide bool) {
-	needed := k.protectsLocked(s, func(*inodeUser) bool { return false }) || k.unsized > 0 && s.size == 0
-	if needed && !seeks && (s.perm == k.told.perm || !k.known) {
-		k.size.hide(h, kind)
-		return true
-	}
-	k.tellLocked(h, kind, s)
-	return false
-}
-
-// awaitCopyLocked waits a moment for the end of a copy, so that a new size can be applied. If it goes on, the users
-// that have left join it again, since they will find its pages.
-func (k *kernelInode) awaitCopyLocked(ctx context.Context, c *pagedCopy, left []*inodeUser) {
+	stat, actions := k.state.BeginStat(requestOf(h), stamp, seeks)
+	delayed := k.state.Delays(stat)
 	k.mu.Unlock()
-	select {
-	case <-c.ended:
-	case <-ctx.Done():
-	case <-time.After(dc.ReplacePause):
+	s.perform(h.NodeId, k, actions)
+	if delayed {
+		k.await(ctx, dc.ReplacePause, func() bool { return k.state.Delays(stat) })
 	}
 	k.mu.Lock()
-	for _, u := range left {
-		if len(c.users) > 0 && slices.Contains(k.unused, u) {
-			c.users = append(c.users, u)
-		}
-	}
+	defer k.mu.Unlock()
+	return k.state.EndStat(requestOf(h), stat), stat.ByName
 }
 
-// mustRaise tells whether the kernel's size has to be raised now, which the caller then does.
 func (k *kernelInode) mustRaise() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	must := k.unsized > 0 && k.told.size == 0 && !k.raised
-	k.raised = k.raised || must
-	return must
+	return k.state.MustRaise()
+}
+
+// An expectedRead is that of a statTarget which a thread has opened.
+type expectedRead struct {
+	opener uint32
+	target statTarget
+}
+
+func (k *kernelInode) expected(uid uint32) (reads []expectedRead) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for _, u := range k.state.Expected(uid) {
+		if target := k.targets[u]; target != nil {
+			reads = append(reads, expectedRead{u.Opener(), target})
+		}
+	}
+	return reads
+}
+
+// setHandle completes a user before the kernel knows of it.
+func (u *inodeUser) setHandle(h Handle) {
+	k := u.inode
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if target, ok := h.(statTarget); ok {
+		if k.targets == nil {
+			k.targets = map[*copies.User]statTarget{}
+		}
+		k.targets[u.state] = target
+	}
+	if stream, ok := h.(Streamer); ok && stream.Stream() {
+		u.state.SetStream()
+	}
+}
+
+func (u *inodeUser) setWhole() {
+	u.inode.mu.Lock()
+	defer u.inode.mu.Unlock()
+	u.state.SetWhole()
+}
+
+func (u *inodeUser) pageState() copies.State {
+	u.inode.mu.Lock()
+	defer u.inode.mu.Unlock()
+	return u.state.State()
+}
+
+// pages returns the content of the inode's pages for the read h, if the user may have it.
+func (u *inodeUser) pages(h *fuse.InHeader, offset int64) ([]byte, fuse.Status) {
+	u.inode.mu.Lock()
+	defer u.inode.mu.Unlock()
+	content, refusal := u.state.Pages(requestOf(h), offset)
+	switch refusal {
+	case copies.NoCopy:
+		return nil, fuse.EINVAL
+	case copies.Mixed:
+		return nil, fuse.Status(unix.ESTALE)
+	}
+	return content, fuse.OK
+}
+
+func (u *inodeUser) beginCopy(v copies.Version) {
+	u.inode.mu.Lock()
+	defer u.inode.mu.Unlock()
+	u.state.BeginCopy(time.Now(), v)
+}
+
+// maps tells whether a read of pages, whose thread is in the call c, is for a mapping.
+func (u *inodeUser) maps(c systemCall) bool {
+	call := copies.OtherCall
+	if c == nil || c.copies() {
+		call = copies.Copying
+	} else if c.is(pageFault) {
+		call = copies.Faulting
+	}
+	u.inode.mu.Lock()
+	defer u.inode.mu.Unlock()
+	return u.state.Maps(call)
+}
+
+// report passes on an event of the user that can end a copy.
+func (u *inodeUser) report(event func() copies.Actions) {
+	u.inode.mu.Lock()
+	actions := event()
+	u.inode.mu.Unlock()
+	u.server.perform(u.node, u.inode, actions)
+}
+
+func (u *inodeUser) endCopy() { u.report(u.state.EndCopy) }
+
+func (u *inodeUser) resumed(h *fuse.InHeader) {
+	u.report(func() copies.Actions { return u.state.Resumed(requestOf(h)) })
+}
+
+func (u *inodeUser) read(h *fuse.InHeader) {
+	u.report(func() copies.Actions { return u.state.Read(requestOf(h)) })
+}
+
+func (u *inodeUser) write(h *fuse.InHeader, end int64) {
+	u.report(func() copies.Actions { return u.state.Write(requestOf(h), end) })
+}
+
+func (u *inodeUser) flush(h *fuse.InHeader) {
+	u.inode.mu.Lock()
+	defer u.inode.mu.Unlock()
+	u.state.Flush(requestOf(h))
+}
+
+func (u *inodeUser) release() {
+	u.report(func() copies.Actions {
+		delete(u.inode.targets, u.state)
+		return u.state.Release()
+	})
 }

@@ -236,6 +236,7 @@ func (s *Server) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	s.mu.Lock()
 	delete(s.handles, in.Fh)
 	s.completers.remove(in.Fh, o)
+	s.held.remove(o)
 	if o.deferred {
 		s.retireIDLocked(o.node)
 	}

@@ -204,7 +204,7 @@ func (s *Server) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.A
 	}
 	if st = s.attr(ctx, &in.InHeader, out, Node.Attr); st == fuse.OK {
 		k, _ := s.inodeOf(in.NodeId)
-		k.setAttr(&in.InHeader, stampOf(&out.Attr))
+		s.noteSetAttr(k, &in.InHeader, stampOf(&out.Attr))
 	}
 	return st
 }

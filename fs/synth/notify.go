@@ -10,8 +10,8 @@ import (
 // raisedSize is the kernel's size of an open file that shows the size 0. Its low 32 bits, which FIONREAD uses, are 0.
 const raisedSize = 1 << 40
 
-// A notifier writes notifications (linux/fuse.h) to a FUSE device. Handlers may send them, since only dropPages waits
-// for a lock that a request holds. It is nil without a kernel.
+// A notifier writes notifications (linux/fuse.h) to a FUSE device. Handlers may send them, since they wait only for
+// the lock of a page that is being read. It is nil without a kernel.
 type notifier func(message []byte) error
 
 // Attach must come before [Server.Resume] and the first request. send writes a message to the FUSE device.
@@ -36,9 +36,10 @@ func packed(words ...uint64) (body []byte) {
 	return body
 }
 
-// raiseSize stores the last byte of a file of raisedSize. Its page does not become valid.
-func (n notifier) raiseSize(node uint64) {
-	body := binary.NativeEndian.AppendUint32(packed(node, raisedSize-1), 1)
+// growTo stores a zero as the last byte of a file of that size, upon which the kernel's size is not smaller. The page
+// does not become valid unless that byte is its first. It waits for a read of that page.
+func (n notifier) growTo(node uint64, size int64) {
+	body := binary.NativeEndian.AppendUint32(packed(node, uint64(size-1)), 1)
 	n.send(fuse.NOTIFY_STORE_CACHE, append(body, 0, 0, 0, 0, 0)) // padding, and the byte
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/synth/internal/copies"
 	"missingos/srv/dc"
 )
 
@@ -23,6 +24,11 @@ type WholeReader interface {
 // A statTarget is a handle that is told the content whose size fstat(2) has shown, before its first read.
 type statTarget interface {
 	noteStat(content []byte)
+}
+
+// A readForgetter is a [WholeReader] whose Content can be freed from what it has read and been shown.
+type readForgetter interface {
+	ForgetReads()
 }
 
 // A repeatedOpen has been answered with ESTALE, upon which the kernel looks the file up and opens it once more.
@@ -57,17 +63,18 @@ func (s *Server) rememberFile(n Node, at place, a *fuse.Attr, h *fuse.InHeader) 
 	s.mu.Unlock()
 	s.watchers.noteLookup(h.Pid, a.Ino)
 	switch {
-	case e.inode.lookUp(h, told):
+	case s.lookUp(id, &e.inode, h, told):
 	case e.inode.shareInstead() || s.needsUsualInode(id, h.Pid) || s.callNeedsUsualInode(id, callOf(h.Pid)):
-		if e.inode.answer(h, mayBeUnused, told) {
+		if e.inode.lookUpAnyway(h, told) {
 			s.hideAnswer(id, &e.inode)
 		}
 	default:
 		s.Forget(id, 1)
 		s.mu.Lock()
-		defer s.mu.Unlock()
 		id = s.rememberLocked(n, key, at, true)
-		s.nodes[id].inode.lookUp(h, told)
+		e = s.nodes[id]
+		s.mu.Unlock()
+		s.lookUp(id, &e.inode, h, told)
 	}
 	return id
 }
@@ -115,9 +122,9 @@ func (s *Server) admit(ctx context.Context, in *fuse.OpenIn, n Node) *inodeUser 
 	if mayRefuse && writes(in.Flags) {
 		k.awaitReaders(ctx, in.Pid, in.Flags&unix.O_TRUNC != 0)
 	}
-	u := k.open(&in.InHeader, in.Flags, unsized, mayRefuse)
+	u := s.open(in.NodeId, k, &in.InHeader, in.Flags, unsized, mayRefuse)
 	if u == nil && (s.needsUsualInode(in.NodeId, in.Pid) || writes(in.Flags) && s.isWatched(in.NodeId)) {
-		return k.open(&in.InHeader, in.Flags, unsized, false)
+		return s.open(in.NodeId, k, &in.InHeader, in.Flags, unsized, false)
 	}
 	if u == nil {
 		s.expectRepeat(in.Pid, key)
@@ -138,7 +145,7 @@ func (s *Server) expectRepeat(thread uint32, key string) {
 // addUser is [Server.admit] for an open that cannot be repeated.
 func (s *Server) addUser(node uint64, h *fuse.InHeader, flags uint32, unsized bool) *inodeUser {
 	k, _ := s.inodeOf(node)
-	return k.open(h, flags, unsized, false)
+	return s.open(node, k, h, flags, unsized, false)
 }
 
 // isValue tells a row or a lock file from a log, and from a content that is made for each reader.
@@ -147,20 +154,10 @@ func isValue(n Node) bool {
 	return trueSize && !isParallel(n)
 }
 
-// setHandle completes a user before the kernel knows of it.
-func (u *inodeUser) setHandle(h Handle) {
-	u.inode.mu.Lock()
-	defer u.inode.mu.Unlock()
-	u.shown, _ = h.(statTarget)
-	if stream, ok := h.(Streamer); ok && u.unsized && !u.writing && stream.Stream() { // it never seeks to the end
-		u.inode.sharable = true
-	}
-}
-
 // raise makes the kernel ask for the content of a file of size 0.
 func (s *Server) raise(node uint64, k *kernelInode) {
 	if k.mustRaise() {
-		s.kernel.raiseSize(node)
+		s.kernel.growTo(node, raisedSize)
 	}
 }
 
@@ -169,8 +166,13 @@ func (s *Server) showAttr(ctx context.Context, h *fuse.InHeader, a *fuse.Attr, s
 	if !a.IsRegular() {
 		return
 	}
-	if k, _ := s.inodeOf(h.NodeId); k.getAttr(ctx, h, stampOf(a), seeks) {
+	k, _ := s.inodeOf(h.NodeId)
+	verdict, byName := s.getAttr(ctx, k, h, stampOf(a), seeks)
+	if verdict == copies.Hide {
 		s.hideAnswer(h.NodeId, k)
+	}
+	if !seeks && s.kernel != nil {
+		s.renew(ctx, h, a, byName, verdict)
 	}
 }
 
@@ -182,34 +184,11 @@ func (s *Server) hideAnswer(node uint64, k *kernelInode) {
 // showContent gives the content whose size the caller of h is about to see to the descriptors that it has just opened.
 func (s *Server) showContent(h *fuse.InHeader, content []byte) {
 	k, _ := s.inodeOf(h.NodeId)
-	var users []*inodeUser
-	k.mu.Lock()
-	for _, u := range k.unused {
-		if u.shown != nil && u.uid == h.Uid {
-			users = append(users, u)
-		}
-	}
-	k.mu.Unlock()
-	for _, u := range users {
+	for _, u := range k.expected(h.Uid) {
 		if sameProcess(u.opener, h.Pid) {
-			u.shown.noteStat(content)
+			u.target.noteStat(content)
 		}
 	}
-}
-
-// A pageState is what a read needs to know of an inodeUser.
-type pageState struct {
-	told          stamp
-	known, raised bool
-	mayBeEmpty    bool // and nobody else could keep the kernel from noticing that
-	copier        uint32
-}
-
-func (u *inodeUser) pageState() pageState {
-	k := u.inode
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return pageState{k.told, k.known, k.unsized > 0 && k.told.size == 0, !u.hasContent && k.opens == 1, u.copier}
 }
 
 // isCopy tells whether a READ comes from something other than read(2) that needs care. Since Linux 6.5 all of those
@@ -226,8 +205,8 @@ func (o *open) isCopy(in *fuse.ReadIn) bool {
 	}
 	_, whole := o.h.(WholeReader)
 	p := o.user.pageState()
-	likely := p.copier != 0 || in.Offset == 0 && int64(in.Size) <= max(p.told.size, spliceBytes)
-	return whole && !p.raised && likely && callOf(in.Pid).is(unix.SYS_COPY_FILE_RANGE)
+	likely := p.Copier != 0 || in.Offset == 0 && int64(in.Size) <= max(p.Told.Size, spliceBytes)
+	return whole && !p.Raised && likely && callOf(in.Pid).is(unix.SYS_COPY_FILE_RANGE)
 }
 
 // readPages answers such a READ. The kernel takes a short answer for the end of the file. EINVAL is not recorded as an
@@ -237,31 +216,34 @@ func (s *Server) readPages(ctx context.Context, o *open, r Reader, in *fuse.Read
 	switch whole, isWhole := o.h.(WholeReader); {
 	case o.stream:
 		return 0, fuse.EINVAL
-	case p.raised:
-		if off == 0 && p.mayBeEmpty {
+	case p.Raised:
+		if off == 0 && p.MayBeEmpty {
 			if n, err := r.Read(ctx, dst[:1], 0); n == 0 {
 				return 0, s.door.Status(ctx, err)
 			}
 			o.user.read(&in.InHeader)
 		}
 		return 0, fuse.EINVAL
-	case isWhole && p.known:
-		content, st := o.user.copied(&in.InHeader)
+	case isWhole && p.Known:
+		content, st := o.user.pages(&in.InHeader, off)
 		if st != fuse.OK && o.user.maps(callOf(in.Pid)) { // which follows the file, and would die of an error
 			break
 		}
 		if st == fuse.EINVAL {
-			content, st = s.beginCopy(ctx, o, whole, p.told, &in.InHeader)
+			content, st = s.beginCopy(ctx, o, whole, p, in)
 		}
 		return readAt(dst, content, off), st
 	}
-	n, err := readFull(ctx, r, dst, off, p.told.size)
+	n, err := readFull(ctx, r, dst, off, p.Told.Size)
 	return n, s.door.Status(ctx, err)
 }
 
 func (s *Server) beginCopy(
-	ctx context.Context, o *open, r WholeReader, before stamp, h *fuse.InHeader,
+	ctx context.Context, o *open, r WholeReader, before copies.State, in *fuse.ReadIn,
 ) ([]byte, fuse.Status) {
+	if f, ok := r.(readForgetter); ok && before.Renewed {
+		f.ForgetReads()
+	}
 	content, err := r.Content(ctx)
 	if err == dc.Invalid {
 		return nil, fuse.EINVAL
@@ -269,13 +251,8 @@ func (s *Server) beginCopy(
 		return nil, s.door.Status(ctx, err)
 	}
 	t, _, _ := s.known(o.node)
-	drop := func() {
-		if !s.door.ending.Load() { // or the read of a locked page might not be served any more
-			s.kernel.dropPages(o.node)
-		}
-	}
-	o.user.beginCopy(&pagedCopy{content: content, stamp: before, public: isValue(t.Node), dropPages: drop})
-	return o.user.copied(h)
+	o.user.beginCopy(copies.Version{Content: content, Before: before.Told, Public: isValue(t.Node)})
+	return o.user.pages(&in.InHeader, int64(in.Offset))
 }
 
 // readFull goes on after a short read that ends before size, because a reader may leave its error to the next call.

@@ -54,6 +54,7 @@ type Server struct {
 	dirs       map[uint64]*dirHandle
 	lastHandle uint64
 	completers completers
+	held       heldInodes
 	repeated   map[uint32]repeatedOpen // by thread
 	watchers   watchers
 	settling   []settling
@@ -133,6 +134,7 @@ func NewServer(door *Door, root Dir) *Server {
 		handles:       make(map[uint64]*open),
 		creations:     make(map[uint64]*creation),
 		completers:    make(completers),
+		held:          make(heldInodes),
 		repeated:      make(map[uint32]repeatedOpen),
 		dirs:          make(map[uint64]*dirHandle),
 	}
@@ -152,7 +154,7 @@ func (s *Server) Close() {
 	s.mu.Lock()
 	left, dirs := s.handles, s.dirs
 	s.handles, s.dirs = make(map[uint64]*open), make(map[uint64]*dirHandle)
-	s.nodes, s.byKey = make(map[uint64]*entry), make(map[string]uint64)
+	s.nodes, s.byKey, s.held = make(map[uint64]*entry), make(map[string]uint64), make(heldInodes)
 	s.mu.Unlock()
 	for _, o := range left {
 		o.poll.pause()
@@ -308,6 +310,7 @@ func (s *Server) addHandle(o *open) {
 	o.number = s.lastHandle
 	s.handles[o.number] = o
 	s.completers.add(o.number, o)
+	s.held.add(o)
 }
 
 func (s *Server) handle(fh uint64) (*open, bool) {

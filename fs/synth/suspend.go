@@ -127,6 +127,7 @@ func (s *Server) Suspend(ctx context.Context) (saved Saved) {
 	s.mu.Lock()
 	handles, dirs := s.handles, s.dirs
 	s.handles, s.dirs = map[uint64]*open{}, map[uint64]*dirHandle{}
+	s.held = heldInodes{}
 	saved.Handles = slices.Collect(maps.Values(s.lost))
 	for id, e := range s.nodes {
 		saved.Nodes = append(saved.Nodes, e.save(id))
@@ -227,7 +228,7 @@ func (o *open) save() savedHandle {
 func (o *open) describe() savedHandle {
 	return savedHandle{
 		Number: o.number, Node: o.node, Flags: o.flags, By: o.by.Save(), Thread: o.opener, UID: o.uid,
-		Unsized: o.user.pageState().raised,
+		Unsized: o.user.pageState().Raised,
 	}
 }
 

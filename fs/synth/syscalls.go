@@ -3,6 +3,7 @@ package synth
 import (
 	"fmt"
 	"os"
+	"runtime"
 	"strconv"
 	"strings"
 	"sync"
@@ -21,6 +22,8 @@ const (
 	sleepTries = 50
 	// pageFault stands for the number of a system call.
 	pageFault = -1
+	// The numbers of stat(2) and lstat(2), which musl uses where they exist.
+	statOnAMD64, lstatOnAMD64 = 4, 6
 )
 
 // splicesDirectly tells whether the kernel is older than 6.5, in which splice(2) is like read(2) with direct I/O.
@@ -58,6 +61,12 @@ func (c systemCall) copies() bool {
 	return c.is(unix.SYS_SENDFILE) || c.is(unix.SYS_SPLICE) || c.is(unix.SYS_COPY_FILE_RANGE) || c.is(unix.SYS_FADVISE64)
 }
 
+// stats tells whether the call is of the family of stat(2).
+func (c systemCall) stats() bool {
+	old := runtime.GOARCH == "amd64" && (c.is(statOnAMD64) || c.is(lstatOnAMD64))
+	return old || c.is(unix.SYS_NEWFSTATAT) || c.is(unix.SYS_STATX) || c.is(unix.SYS_FSTAT)
+}
+
 // sendsToPipe tells whether a thread is known to be in a sendfile(2) whose target is a pipe.
 func sendsToPipe(thread uint32) bool {
 	c := callOf(thread)
@@ -75,6 +84,19 @@ func sendsToPipe(thread uint32) bool {
 func opensPath(thread uint32) bool {
 	flags, ok := parseOpening(syscallOf(thread))
 	return ok && flags&(unix.O_PATH|unix.O_DIRECTORY) == unix.O_PATH
+}
+
+// threadsOf returns the threads of a thread's process, or only that thread if the daemon cannot see them.
+func threadsOf(thread uint32) []uint32 {
+	threads := []uint32{thread}
+	entries, _ := os.ReadDir(procPath(thread, "task"))
+	for _, e := range entries {
+		id, err := strconv.ParseUint(e.Name(), 10, 32)
+		if err == nil {
+			threads = append(threads, uint32(id))
+		}
+	}
+	return threads
 }
 
 func sameProcess(thread, other uint32) bool {

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/synth/internal/copies"
 	"missingos/srv/dc"
 	"missingos/srv/dc/handover"
 )
@@ -100,10 +101,17 @@ func (h *valueHandle) noteStat(content []byte) {
 // sizedLocked returns the content of a recent fstat(2) in place of one of another size. tar(1) and Node read exactly as
 // much as that has shown.
 func (h *valueHandle) sizedLocked(now []byte) []byte {
-	if len(h.shown) > 0 && len(h.shown) != len(now) && time.Since(h.shownAt) < firstReadWait {
+	if len(h.shown) > 0 && len(h.shown) != len(now) && time.Since(h.shownAt) < copies.FirstReadWait {
 		return h.shown
 	}
 	return now
+}
+
+// ForgetReads makes the next read make the content.
+func (h *valueHandle) ForgetReads() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.loaded, h.shown = false, nil
 }
 
 // Content implements [WholeReader].
