@@ -32,6 +32,9 @@ func TestBalancingPassesOverWhatCannotMove(t *testing.T) {
 			return []dc.NodeID{1, 2, 3}
 		})
 		time.Sleep(90 * time.Second)
+		// After the moves a look starts a count, which it may or may not show. The next look comes after that count.
+		h.Status()
+		time.Sleep(time.Second)
 		if held, st := left(h, blocks, 4), h.Status(); held < 270 || st.Failed == 0 || st.Doing != "" {
 			t.Errorf("node 4 has %d blocks, want the mean share; %v", held, st)
 		}
