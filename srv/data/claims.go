@@ -86,7 +86,7 @@ func (s *Service) afterWrites(
 ) (*command.DataResult, error) {
 	if set := c.GetSetAttr(); set != nil && set.Size != nil {
 		// SetAttr has already waited for the nodes that claim the file for a new leader or to end a delegation.
-		defer s.leases(r.Group()).BeginTruncation(file.Ino(set.Ino))()
+		defer s.leases(r.Group()).BeginTruncation(ctx, rpc.Principal(h).Node, file.Ino(set.Ino))()
 	}
 	if err := s.beforeChange(ctx, r, h, c); err != nil {
 		return nil, err

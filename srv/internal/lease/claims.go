@@ -15,7 +15,7 @@ type fileClaims struct {
 	turn    chan struct{} // holds a token while a request recalls conflicting claims; requests queue for it
 	queued  int           // requests that have the turn or wait for it
 
-	truncations []chan struct{} // under way; each is closed at its end
+	barriers []*barrier // see barriers.go
 }
 
 // A claim is what one connection has claimed of one file.
@@ -59,6 +59,7 @@ func (c *Conn) Claim(ctx context.Context, node dc.NodeID, ino file.Ino, want fil
 	t, conflicts := c.table, want.Conflicts()
 	if reclaim { // it does not queue: the request that has the turn may be waiting for this node to publish
 		conflicts &= file.ClaimBuffer
+		defer t.raise(ino, barrier{kind: recalling, node: node, modes: conflicts})()
 	} else if conflicts != 0 {
 		if err := t.AwaitReclaims(ctx); err != nil {
 			return 0, err
@@ -69,13 +70,15 @@ func (c *Conn) Claim(ctx context.Context, node dc.NodeID, ino file.Ino, want fil
 		}
 		defer done()
 	}
-	for {
+	for waited := false; ; {
 		t.mu.Lock()
-		if f := t.claims[ino]; f != nil && len(f.truncations) > 0 && want&file.ClaimBuffer != 0 &&
-			!t.buffersLocked(node, ino) { // a holder may need its claim again in order to publish
-			ended := f.truncations[0]
+		if b := t.barrierLocked(node, ino, want, reclaim); b != nil {
 			t.mu.Unlock()
-			if err := awaitClosed(ctx, ended, "a truncation of the file"); err != nil {
+			if b.kind == truncating && !waited {
+				waited = true
+				defer t.raise(ino, barrier{kind: overdue, node: node, modes: file.ClaimBuffer})()
+			}
+			if err := awaitClosed(ctx, b.lifted, "another change of the file"); err != nil {
 				return 0, err
 			}
 			continue
@@ -114,6 +117,13 @@ func (t *Table) BeforeChange(ctx context.Context, node dc.NodeID, ino file.Ino, 
 			return err
 		}
 	}
+	t.mu.Lock()
+	held := t.othersLocked(node, ino)&want.Conflicts() != 0
+	t.mu.Unlock()
+	if !held {
+		return nil
+	}
+	defer t.raise(ino, barrier{kind: recalling, node: node, modes: want.Conflicts()})()
 	return t.clear(ctx, node, ino, want.Conflicts())
 }
 
@@ -121,22 +131,6 @@ func (t *Table) buffersLocked(node dc.NodeID, ino file.Ino) bool {
 	return slices.ContainsFunc(t.holdersLocked(ino), func(h *claim) bool {
 		return h.conn.claims.node == node && h.modes&file.ClaimBuffer != 0
 	})
-}
-
-// BeginTruncation comes before BeforeChange, and lets no further node get file.ClaimBuffer until end is called. A
-// mapped page that such a node buffered would bring back the bytes that are cut off.
-func (t *Table) BeginTruncation(ino file.Ino) (end func()) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	f, ended := t.fileLocked(ino), make(chan struct{})
-	f.truncations = append(f.truncations, ended)
-	return func() {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		f.truncations = slices.DeleteFunc(f.truncations, func(c chan struct{}) bool { return c == ended })
-		close(ended)
-		t.tidyLocked(ino)
-	}
 }
 
 // AfterChange waits until the other nodes that cache a file's content have heard that node changed it, or ctx ends.
@@ -248,7 +242,7 @@ func (t *Table) fileLocked(ino file.Ino) *fileClaims {
 }
 
 func (t *Table) tidyLocked(ino file.Ino) {
-	if f := t.claims[ino]; len(f.holders) == 0 && f.queued == 0 && len(f.truncations) == 0 {
+	if f := t.claims[ino]; len(f.holders) == 0 && f.queued == 0 && len(f.barriers) == 0 {
 		delete(t.claims, ino)
 	}
 }

@@ -181,13 +181,67 @@ func TestANodeThatHasToPublishDoesNotQueueBehindThoseWhoWaitForIt(t *testing.T) 
 func TestNoFurtherNodeBuffersWritesDuringATruncation(t *testing.T) {
 	withClaimants(t, func(c claimants) {
 		c.pass(1, 2)
-		end := c.table.BeginTruncation(claimed)
+		end := c.table.BeginTruncation(c.Context(), 1, claimed)
 		c.want(c.claim(2, file.ClaimCache, false), nil)
 		writer := c.claim(2, file.ClaimBuffer, true)
 		c.want(writer, errWaiting)
 		end()
 		c.want(writer, nil)
-		defer c.table.BeginTruncation(claimed)()
+		defer c.table.BeginTruncation(c.Context(), 1, claimed)()
 		c.want(c.claim(2, file.ClaimBuffer, true), nil)
+	})
+}
+
+// A busy holder asks for its claim again before it has answered the recall.
+func TestABusyHolderGetsItsClaimBackOnlyAfterThoseWhoRecallIt(t *testing.T) {
+	change := func(want file.Claim) func(claimants) chan error {
+		return func(c claimants) chan error {
+			outcome := make(chan error, 1)
+			go func() { outcome <- c.table.BeforeChange(c.Context(), 1, claimed, want) }()
+			return outcome
+		}
+	}
+	claim := func(reclaim bool) func(claimants) chan error {
+		return func(c claimants) chan error { return c.claim(1, file.ClaimBuffer, reclaim) }
+	}
+	for name, tt := range map[string]struct {
+		held   file.Claim
+		recall func(claimants) chan error
+	}{
+		"a change":                  {file.ClaimBuffer, change(file.ClaimBuffer)},
+		"a truncation of a program": {file.ClaimExec, change(file.ClaimBuffer | file.ClaimWrite)},
+		"a claim":                   {file.ClaimBuffer, claim(false)},
+		"a reclaim":                 {file.ClaimBuffer, claim(true)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withClaimants(t, func(c claimants) {
+				c.pass(1, 2)
+				c.want(c.claim(2, tt.held, false), nil)
+				outcome := tt.recall(c)
+				recall := c.recall(2)
+				again := c.claim(2, tt.held, false)
+				c.want(again, errWaiting)
+				c.conns[2].Release(recall)
+				c.want(outcome, nil)
+				for _, r := range c.conns[1].Recalls() {
+					c.conns[1].Release(r)
+				}
+				c.want(again, nil)
+			})
+		})
+	}
+}
+
+func TestTruncationsThatOverlapStarveNoWriter(t *testing.T) {
+	withClaimants(t, func(c claimants) {
+		c.pass(1, 2)
+		endFirst := c.table.BeginTruncation(c.Context(), 1, claimed)
+		writer := c.claim(2, file.ClaimBuffer, false)
+		endSecond := make(chan func())
+		go func() { endSecond <- c.table.BeginTruncation(c.Context(), 3, claimed) }()
+		c.want(writer, errWaiting)
+		endFirst()
+		c.want(writer, nil)
+		(<-endSecond)()
 	})
 }

@@ -27,7 +27,8 @@
 // Everybody who answers about inodes calls [Table.Settle] with them between reading and answering.
 //
 // The table also keeps claims (claims.go): which nodes have a file open for writing, run it, hold unpublished writes
-// to it or cache its pages. A claim belongs to a connection and lapses with it.
+// to it or cache its pages. A claim belongs to a connection and lapses with it. Barriers (barriers.go) keep a busy
+// node from starving others.
 //
 // The leaders of kv groups use a table too, with ids of rows in the place of inodes. They revoke before they propose a
 // change ([Table.Exclude]).
