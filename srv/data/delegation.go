@@ -58,6 +58,9 @@ func (s *Service) Delegate(ctx context.Context, q *dcpb.DataDelegateRequest) (*d
 	if err := p.leases.AwaitReclaims(ctx); err != nil {
 		return nil, err
 	}
+	if t.holders.isBarred(dc.NodeID(to.Node)) {
+		return &dcpb.DataDelegateReply{Refused: q.Inos[0], RetryMs: uint32(sharedLeast.Milliseconds())}, nil
+	}
 	var refused file.Ino
 	if guard.FromWorker(ctx) {
 		if err = addressWorker(ctx, r, q, delegate); err == nil {

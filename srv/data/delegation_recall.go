@@ -40,6 +40,7 @@ type holders struct {
 	loaded bool
 	byID   map[uint64]*holder
 	shared map[file.Ino]sharedInode
+	barred map[dc.NodeID]int // see bar
 }
 
 type holder struct {
@@ -114,6 +115,30 @@ func (hs *holders) sharedFor(ino file.Ino) time.Duration {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
 	return max(0, time.Until(hs.shared[ino].until))
+}
+
+// bar lets a node get no inodes until lift is called.
+func (hs *holders) bar(node dc.NodeID) (lift func()) {
+	hs.mu.Lock()
+	defer hs.mu.Unlock()
+	if hs.barred == nil {
+		hs.barred = map[dc.NodeID]int{}
+	}
+	hs.barred[node]++
+	return func() {
+		hs.mu.Lock()
+		defer hs.mu.Unlock()
+		hs.barred[node]--
+		if hs.barred[node] == 0 {
+			delete(hs.barred, node)
+		}
+	}
+}
+
+func (hs *holders) isBarred(node dc.NodeID) bool {
+	hs.mu.Lock()
+	defer hs.mu.Unlock()
+	return hs.barred[node] > 0
 }
 
 func (hs *holders) idle() bool {
@@ -226,15 +251,28 @@ func (s *Service) recallAncestors(
 	})
 }
 
-// recallEach recalls the delegated inodes that next finds, until it gives 0.
+// recallEach recalls the delegated inodes that next finds, until it gives 0. A busy node takes inodes back faster than
+// they can be recalled one by one, so a node that is in the way a second time gets none until the end.
 func (s *Service) recallEach(ctx context.Context, r replica.Replica, next func(storage.Reader) file.Ino) error {
+	var recalled []dc.NodeID
 	for {
 		var ino file.Ino
 		err := r.Local(func(rd storage.Reader) error { ino = next(rd); return nil })
 		if err != nil || ino == 0 {
 			return err
 		}
-		if err := s.recallInode(ctx, r, ino, 0); err != nil {
+		d, err := delegationOf(r, ino)
+		if err != nil {
+			return err
+		} else if d == nil { // it has just ended
+			continue
+		}
+		node := dc.NodeID(d.Node)
+		if t := s.leaders.Of(r.Group()); t != nil && slices.Contains(recalled, node) {
+			defer t.holders.bar(node)()
+		}
+		recalled = append(recalled, node)
+		if err := s.recallDelegation(ctx, r, d, ino); err != nil {
 			return err
 		}
 	}
