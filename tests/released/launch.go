@@ -58,8 +58,9 @@ exec %s %q %s %q %s %s <>/dev/tcp/127.0.0.1/%d >&0 2>&0
 
 // A child is a process group on the host.
 type child struct {
-	pid  int
-	exit chan error
+	pid    int
+	exited chan struct{}
+	err    error
 }
 
 // spawn does not promise to reap the child: one that waits in a broken mount ends only with its cluster.
@@ -70,25 +71,31 @@ func spawn(script string) (process, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := child{cmd.Process.Pid, make(chan error, 1)}
+	c := &child{pid: cmd.Process.Pid, exited: make(chan struct{})}
 	go func() {
-		err := cmd.Wait()
+		c.err = cmd.Wait()
 		c.kill() // the servers and tools that it has left
-		c.exit <- err
+		close(c.exited)
 	}()
 	return c, nil
 }
 
-func (c child) wait(ctx context.Context) error {
+func (c *child) wait(ctx context.Context) error {
 	select {
-	case err := <-c.exit:
-		return err
+	case <-c.exited:
+		return c.err
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-func (c child) kill() { _ = syscall.Kill(-c.pid, syscall.SIGKILL) } // the group may be empty
+func (c *child) kill() {
+	select {
+	case <-c.exited: // its id may be another's by now
+	default:
+		_ = syscall.Kill(-c.pid, syscall.SIGKILL) // the group may be empty
+	}
+}
 
 // A job is the directory of a job with one task.
 type job string

@@ -45,7 +45,9 @@ const keptLines = 3
 
 // connect waits until the driver has called, and has opened its data.
 func (p *program) connect(listener *net.TCPListener) {
-	_ = listener.SetDeadline(time.Now().Add(2 * p.silence)) // it fails only for a closed listener
+	ctx, cancel := context.WithTimeout(p.ctx, 2*p.silence)
+	defer cancel()
+	context.AfterFunc(ctx, func() { _ = listener.Close() })
 	conn, err := listener.Accept()
 	if err != nil {
 		p.fail(hang, "it has not started")

@@ -87,6 +87,9 @@ func judge(c cell, release, now result) verdict {
 	if c.company == alone && now.harmful() || now.Newcomer.Outcome == notRun && now.First.Outcome.harmful() {
 		return worse
 	}
+	if c.row.unsafe != "" && release.harmful() && now.harmful() {
+		return stillHarmful // chance decides whom it hits, and how
+	}
 	before := release.parts()
 	for i, p := range now.parts() {
 		if p.Outcome.harmful() && severity[p.Outcome] > severity[before[i].Outcome] {

@@ -43,6 +43,7 @@ func TestOnlyAWorseOutcomeFails(t *testing.T) {
 		{safeCell, ".D.", "D..", worse},
 		{safeCell, "W..", "W.X", worse},
 		{safeCell, ".D.", ".H.", stillHarmful},
+		{unsafeCell, ".HH", "DW.", stillHarmful},
 		{safeCell, "WWX", "W..", stillHarmful},
 		{safeCell, "D--", "D--", worse},
 		{byItself, "W-.", "W-.", worse},
