@@ -176,3 +176,14 @@ func TestAContentOfOneReaderIsNotBegunBesideAnother(t *testing.T) {
 		}
 	}
 }
+
+// Pages are refused while they are dropped, so a second renewal would fail the copy that follows the first.
+func TestHoldersThatAskTogetherShareOneRenewal(t *testing.T) {
+	w := newWorld(3)
+	for _, s := range parse("A:open,begin,end B:open,begin,end C:change A:stat B:ask") {
+		s.happen(w.processes[s.process])
+	}
+	if got, ok := w.processes[0].page(0); got != "b" || w.renewals != 1 {
+		t.Errorf("got %q, %v after %d renewals, want a page of the new value after one", got, ok, w.renewals)
+	}
+}

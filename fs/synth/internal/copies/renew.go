@@ -70,6 +70,9 @@ func (k *Inode) Renew(q Question, p Process, pause time.Duration) (_ Actions, wa
 		}
 	}
 
+	// Pages are refused while they are dropped, so a version is pushed once, however many holders ask for it.
+	oldPages := k.left != nil && (k.left.stamp != s || !k.left.public)
+	pushed := c == nil && k.told == s && k.size.reached && !oldPages
 	// The answer itself is enough for a thread that has only used read(2) so far.
 	answered := c == nil && k.told == s && k.size.willBeCertain()
 	for _, u := range due {
@@ -82,7 +85,7 @@ func (k *Inode) Renew(q Question, p Process, pause time.Duration) (_ Actions, wa
 			c.join(u)
 		}
 	}
-	if current || answered {
+	if current || pushed || answered {
 		return Actions{}, false
 	}
 
