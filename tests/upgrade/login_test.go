@@ -17,8 +17,9 @@ as_ada() { setpriv --reuid 61001 --regid 61001 --clear-groups "$@"; }
 `
 
 // sessionScript answers each line with the content of a file that it keeps open, and to which it has added the line.
-const sessionScript = `set -e; exec 3>> $DC_JOB
-while read line; do echo $line >&3; sync $DC_JOB; xargs < $DC_JOB; done`
+// It takes the session's number, since all sessions share the user's workspace.
+const sessionScript = `set -e; file=session-%d; exec 3>> $file
+while read line; do echo $line >&3; sync $file; xargs < $file; done`
 
 // A user has logged in under the release: with dcctl login on one node, and by SSH.
 type user struct {
@@ -56,7 +57,7 @@ func (u *user) openSession() {
 	must(u.t, err)
 	ssh := exec.CommandContext(u.t.Context(), "ssh", "-F", "none", "-i", u.root+"/key", "-o", "IdentityAgent=none",
 		"-o", "BatchMode=yes", "-o", "HostKeyAlias=cluster", "-o", "UserKnownHostsFile="+u.root+"/known_hosts",
-		"-p", port, "ada@"+host, sessionScript)
+		"-p", port, "ada@"+host, fmt.Sprintf(sessionScript, len(u.sessions)))
 	s := &session{output: fmt.Sprint(u.root, "/session-", len(u.sessions)), ended: make(chan struct{})}
 	output, err := os.Create(s.output)
 	must(u.t, err)
