@@ -118,7 +118,8 @@ func (w *world) restart(node dc.NodeID, gap time.Duration) {
 	old.own.PrepareRestart(preparing)
 	err := old.service.PrepareRestart(preparing)
 	old.own.PrepareUnmount()
-	saved := [2]json.RawMessage{own.suspend(ctx), task.suspend(ctx)}
+	ofTask := task.suspend(ctx) // first, since no pages are dropped after the node's own mount is left
+	saved := [2]json.RawMessage{own.suspend(ctx), ofTask}
 	own.endDaemon()
 	task.endDaemon()
 	left, started := handover.New()
