@@ -38,7 +38,15 @@ func (s *Service) Claim(ctx context.Context, q *dcpb.DataClaimRequest) (*dcpb.Da
 	if err := served(); err != nil || conn == nil {
 		return out, err
 	}
-	if out.Serial, err = conn.Claim(ctx, rpc.Principal(q.Header).Node, ino, file.Claim(q.Modes), q.Reclaim); err != nil {
+	switch node, want := rpc.Principal(q.Header).Node, file.Claim(q.Modes); want {
+	case file.ClaimStores:
+		out.Serial, err = conn.ClaimStores(ctx, node, ino)
+	case file.ClaimLocks:
+		out.Serial, err = conn.ClaimLocks(ctx, node, ino)
+	default:
+		out.Serial, err = conn.Claim(ctx, node, ino, want&^(file.ClaimStores|file.ClaimLocks), q.Reclaim)
+	}
+	if err != nil {
 		return nil, err
 	}
 	return out, served() // the slot may have begun to move, or the file been delegated, while the request waited

@@ -236,7 +236,7 @@ func (s *Service) checkClone(ctx context.Context, c *guard.Call, q *dcpb.DataClo
 }
 
 func (s *Service) checkClaim(ctx context.Context, c *guard.Call, q *dcpb.DataClaimRequest) error {
-	if file.Claim(q.Modes)&(file.ClaimWrite|file.ClaimBuffer) != 0 {
+	if file.Claim(q.Modes)&(file.ClaimWrite|file.ClaimBuffer|file.ClaimStores) != 0 {
 		return s.allow(ctx, c, useOf(q.Ino, writing))
 	}
 	return s.allow(ctx, c, useOf(q.Ino, reading))

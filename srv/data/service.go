@@ -221,6 +221,9 @@ func (s *Service) view(ctx context.Context, op string, h *dcpb.Header, fn func(s
 // viewOf is view for an answer about an inode. It waits while that is lent: it may have been changed already.
 func (s *Service) viewOf(ctx context.Context, op string, h *dcpb.Header, n uint64, fn func(storage.Reader, *command.DataCaller, *look) error) (*dcpb.DataGrant, error) {
 	ino := file.Ino(n)
+	if r, _, err := s.admit(op, h); err == nil { // view reports the error
+		s.leases(r.Group()).BeforeRead(ctx, rpc.Principal(h).Node, ino)
+	}
 	for wait := (backoff{}); ; {
 		lent := false
 		grant, err := s.view(ctx, op, h, func(rd storage.Reader, who *command.DataCaller, l *look) error {

@@ -211,6 +211,7 @@ func (c *Cache) Claimed(ino file.Ino) (modes file.Claim, buffer uint64, err erro
 	held := c.peek(ino, func(d *delegation, left time.Duration) {
 		if left > 0 {
 			modes, buffer = file.ClaimWrite|file.ClaimExec|file.ClaimBuffer|file.ClaimCache, d.id
+			modes |= file.ClaimStores | file.ClaimLocks
 		}
 	})
 	if held {

@@ -17,6 +17,12 @@ const (
 	// ClaimCache: the kernel holds pages or the size of the open file. It conflicts with nothing, and is recalled
 	// after each change of the content by another node.
 	ClaimCache
+	// ClaimStores: the node may unlock the file without publishing what was stored through mappings. It is granted
+	// only while no other node has a claim, and is recalled before another node reads the file. It needs
+	// dc.Format016, is asked for alone, and is never reclaimed.
+	ClaimStores
+	// ClaimLocks: the node locks the file, and no other has such stores. The same three conditions apply.
+	ClaimLocks
 )
 
 // Conflicts gives the claims that other nodes must give up before c is granted.

@@ -149,7 +149,7 @@ func (c *Conn) Grant(since uint64, inos ...file.Ino) (refused []uint64) {
 		if _, ok := c.held[ino]; ok {
 			continue
 		}
-		if len(c.held) >= MaxHeld {
+		if len(c.held) >= MaxHeld || c.lacksStoresLocked(ino) {
 			refused = append(refused, uint64(ino))
 			continue
 		}

@@ -12,7 +12,8 @@ import (
 
 const (
 	claimIdle = time.Second // how long the claims on a closed file are kept for its next open
-	allClaims = file.ClaimWrite | file.ClaimExec | file.ClaimBuffer | file.ClaimCache
+	allClaims = file.ClaimWrite | file.ClaimExec | file.ClaimBuffer | file.ClaimCache | file.ClaimStores |
+		file.ClaimLocks
 )
 
 // groupClaims are the claims that this node holds from one group. Its lock is taken before that of the Mount.
