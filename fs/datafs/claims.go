@@ -216,10 +216,14 @@ func (n *inode) staysUnclaimed() bool {
 // InUse implements file.ClaimHolder.
 func (c claimHolder) InUse(ino file.Ino) file.Claim {
 	if n := c.fs.open(ino); n != nil {
+		modes := file.Claim(n.inUse.Load())
 		if n.pages.AwaitsResize() {
-			return file.Claim(n.inUse.Load()) | file.ClaimCache
+			modes |= file.ClaimCache
 		}
-		return file.Claim(n.inUse.Load())
+		if n.pages.Postponed() != 0 {
+			modes |= file.ClaimStores
+		}
+		return modes
 	}
 	return 0
 }
@@ -228,6 +232,9 @@ func (c claimHolder) InUse(ino file.Ino) file.Claim {
 func (c claimHolder) Recall(ctx context.Context, ino file.Ino, recalled file.Claim, stop func()) {
 	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
 	defer cancel()
+	if n := c.fs.open(ino); n != nil && recalled&postponeClaims != 0 {
+		n.recallStores(ctx)
+	}
 	if recalled&file.ClaimBuffer != 0 {
 		c.handOverWrites(ctx, ino, stop)
 	}
@@ -237,7 +244,8 @@ func (c claimHolder) Recall(ctx context.Context, ino file.Ino, recalled file.Cla
 	if n := c.fs.open(ino); n != nil && recalled&file.ClaimCache != 0 {
 		n.followResize(ctx)
 	}
-	pollUntil(ctx, releaseLag, func() bool { return c.InUse(ino)&recalled&(file.ClaimWrite|file.ClaimExec) == 0 })
+	awaited := recalled & (file.ClaimWrite | file.ClaimExec | file.ClaimStores)
+	pollUntil(ctx, releaseLag, func() bool { return c.InUse(ino)&awaited == 0 })
 }
 
 // handOverWrites publishes what was written to a file, through mappings too. Writes go on during the first of its two
@@ -333,7 +341,7 @@ func (n *inode) missingClaims() (missing file.Claim, writes bool) {
 	if !ok {
 		return 0, false
 	}
-	writes = buffer == 0 && (n.writes.Bytes() > 0 || n.pages.ReliesOnRecall())
+	writes = buffer == 0 && (n.writes.Bytes() > 0 || n.pages.ReliesOnRecall() || n.pages.Postponed() != 0)
 	return n.neededLocked(func(h *handle) bool { return n.users[h] }) &^ modes, writes
 }
 

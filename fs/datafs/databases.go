@@ -1,21 +1,19 @@
 package datafs
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
-	"github.com/prometheus/procfs"
 
 	"missingos/fs/datafs/internal/dbindex"
+	"missingos/fs/datafs/internal/turns"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
@@ -37,6 +35,9 @@ const (
 
 	// databaseWait is how long a process waits for users that cannot take turns to close the database.
 	databaseWait = 2 * time.Second
+
+	unprovedLayout = "its shared memory has a layout that cannot be shared, as with Node's package lmdb, or an LMDB " +
+		"for musl or 32 bits; run its users in one task"
 )
 
 func engineOf(l file.Lock) dbindex.Engine { return dbindex.Engine(l.Start) }
@@ -97,50 +98,88 @@ func (h *handle) beforePresence(ctx context.Context, l file.Lock, had bool) erro
 
 // awaitMembers refuses a database whose present users cannot take turns with h's connection.
 func (h *handle) awaitMembers(ctx context.Context, l file.Lock) error {
-	f := h.view
-	m, err := h.candidate(ctx, l)
-	if m == nil {
+	c, err := h.candidate(ctx, l, false)
+	if c == nil {
 		return err
 	}
-	l.Exclusive = true
 	pause := retry.Backoff{First: 5 * time.Millisecond, Max: 100 * time.Millisecond}
-	for began := time.Now(); f.member(l.Ino) == nil; {
+	for began := time.Now(); h.view.member(l.Ino) == nil; {
 		late := time.Since(began) > databaseWait
-		if user, found, err := f.cfg.Service.Conflict(ctx, l); err != nil || !found || user.Exclusive {
+		others, err := c.others(ctx, l)
+		if err != nil {
 			return err
 		}
-		other, found, err := f.cfg.Service.Conflict(ctx, m.lock(firstMemberByte, lastMemberByte))
-		if err != nil || found && other.Start == other.End && !m.alone && f.cfg.Formats.Check(dc.Format015) == nil {
-			return err
-		}
-		if late || found && m.engine == dbindex.LMDB || !pause.Wait(ctx) {
-			return h.refuseDatabase(m)
+		switch admission := c.Meets(others, late); {
+		case admission == turns.Admit:
+			return nil
+		case admission == turns.Refuse || !pause.Wait(ctx):
+			return h.refuseDatabase(c, l)
 		}
 	}
 	return nil
 }
 
-// candidate prepares a member if l is a presence lock, and h's connection is none yet. Otherwise it gives nil.
-func (h *handle) candidate(ctx context.Context, l file.Lock) (*member, error) {
+// A candidate is a member that has not joined yet.
+type candidate struct {
+	*member
+	turns.Candidate
+}
+
+// candidate gives one if l is a presence lock, and h's connection is no member yet. Otherwise it gives nil. first says
+// that the index was built on this connection.
+func (h *handle) candidate(ctx context.Context, l file.Lock, first bool) (*candidate, error) {
+	f, n := h.view, h.inode
 	// Both engines try to be the first before they join. That call may have gone to an earlier daemon.
-	if !h.triedFirst.Load() && !h.isInherited() || h.view.member(l.Ino) != nil {
+	if !h.triedFirst.Load() && !h.isInherited() || f.member(l.Ino) != nil {
 		return nil, nil
 	}
-	name, is := h.inode.databaseName(l.PID, l)
+	name, is := n.indexName(ctx, l)
 	if !is {
 		return nil, nil
 	}
-	header, err := h.inode.readHeader(ctx, 0)
+	if err := n.handOverStores(ctx); err != nil { // the first user has stored the header under its exclusive lock
+		return nil, err
+	}
+	header, err := n.readHeader(ctx, 0)
 	if err != nil || engineOf(l) == dbindex.LMDB && !header.Is(dbindex.LMDB) {
 		return nil, err
 	}
-	m := h.newMember(savedMember{Engine: uint64(engineOf(l)), Owner: rand.Uint64(), Name: []byte(name)})
-	elsewhere, err := m.dataIsElsewhere(ctx)
+	saved := savedMember{Engine: uint64(engineOf(l)), Owner: rand.Uint64(), Name: []byte(name)}
+	c := &candidate{h.newMember(saved), turns.Candidate{Engine: engineOf(l), Index: header, First: first}}
+	elsewhere, err := c.dataIsElsewhere(ctx)
 	if err != nil {
 		return nil, err
 	}
-	m.alone = elsewhere || !header.Movable() || !h.view.reachesPages()
-	return m, nil
+	c.Isolated = elsewhere || !f.reachesPages()
+	if c.engine == dbindex.LMDB && !elsewhere {
+		err := c.withData(ctx, func(data *inode) (err error) {
+			c.Data, err = data.readHeader(ctx, 0)
+			return err
+		})
+		if errors.Is(err, dc.Unavailable) { // after any other error, the layout is not proved
+			return nil, err
+		}
+	}
+	c.turns = turns.New(c.engine, turns.State{Opaque: c.Opaque()})
+	return c, nil
+}
+
+// others finds out who uses the database on other connections.
+func (c *candidate) others(ctx context.Context, presence file.Lock) (turns.Others, error) {
+	cfg := &c.view.cfg
+	presence.Exclusive = true
+	user, found, err := cfg.Service.Conflict(ctx, presence)
+	if err != nil || !found || user.Exclusive {
+		return turns.NoOthers, err
+	}
+	other, found, err := cfg.Service.Conflict(ctx, c.lock(firstMemberByte, lastMemberByte))
+	switch {
+	case err != nil || !found:
+		return turns.Unknown, err
+	case other.Start == other.End && cfg.Formats.Check(dc.Format015) == nil:
+		return turns.Sharing, nil
+	}
+	return turns.Alone, nil
 }
 
 // join makes h's connection a member, if l, which h holds, is a presence lock. first says that the index was built on
@@ -149,40 +188,66 @@ func (h *handle) join(ctx context.Context, l file.Lock, first bool) error {
 	f, n := h.view, h.inode
 	n.locking <- struct{}{}
 	defer func() { <-n.locking }()
-	if m := f.member(n.ino); m != nil && h.writable && m.onlyReads.Load() {
+	if m := f.member(n.ino); m != nil && h.writable && m.state().OnlyReads {
 		return m.endTurn(ctx) // which began without clearing the mark
 	}
-	m, err := h.candidate(ctx, l)
-	if m == nil || !f.cfg.Service.Holds(l) {
+	c, err := h.candidate(ctx, l, first)
+	if c == nil || !f.cfg.Service.Holds(l) {
 		return err
 	}
 	if first {
-		if err = m.register(ctx, 0); err == nil {
-			err = m.beginFirstTurn(ctx, h)
-		}
-	} else if err = m.checkRelease(ctx, l); err == nil {
-		if err = m.register(ctx, rand.N[dbindex.Tag](dbindex.Tags)); err == nil && f.reachesPages() {
-			err = n.dropPages(ctx, h.pages)
-		}
+		err = c.joinFirst(ctx, h)
+	} else {
+		err = c.joinLater(ctx, h, l)
 	}
-	if err == nil && first {
-		f.members.Store(n.ino, m)
+	if err == nil {
 		return nil
-	} else if err == nil {
-		select {
-		case h.pages.Turn <- struct{}{}: // a drop that has begun would wait for the page of a fault, and so for a turn
-			f.members.Store(n.ino, m)
-			<-h.pages.Turn
-			return nil
-		case <-ctx.Done():
-			err = dropError(n.ino, ctx.Err())
-		}
 	}
-	_ = f.cfg.Service.Unlock(ctx, m.lock(turnByte, lastMemberByte)) // it fails only for a part of a range
+	_ = f.cfg.Service.Unlock(ctx, c.lock(turnByte, lastMemberByte)) // it fails only for a part of a range
 	if errors.Is(err, dc.Again) {
-		return h.refuseDatabase(m)
+		return h.refuseDatabase(c, l)
 	}
 	return err
+}
+
+func (c *candidate) joinFirst(ctx context.Context, h *handle) error {
+	if err := c.register(ctx, 0); err != nil {
+		return err
+	}
+	c.index.builtBy.Store(c.view)
+	if err := c.beginFirstTurn(ctx, h); err != nil {
+		return err
+	}
+	c.view.members.Store(c.index.ino, c.member)
+	return nil
+}
+
+// joinLater returns dc.Again if the candidate cannot share the database with its users.
+func (c *candidate) joinLater(ctx context.Context, h *handle, presence file.Lock) error {
+	// Those users may just have gone, but nothing shows whether they have left such an index whole.
+	if c.Opaque() && c.index.builtBy.Load() != c.view {
+		return dc.Again
+	}
+	if err := c.checkRelease(ctx, presence); err != nil {
+		return err
+	}
+	if err := c.register(ctx, rand.N[dbindex.Tag](dbindex.Tags)); err != nil {
+		return err
+	}
+	c.turns.Joined()
+	if c.view.reachesPages() {
+		if err := c.index.dropPages(ctx, h.pages); err != nil {
+			return err
+		}
+	}
+	select {
+	case h.pages.Turn <- struct{}{}: // a drop that has begun would wait for the page of a fault, and so for a turn
+		defer func() { <-h.pages.Turn }()
+	case <-ctx.Done():
+		return dropError(c.index.ino, ctx.Err())
+	}
+	c.view.members.Store(c.index.ino, c.member)
+	return nil
 }
 
 // checkRelease returns dc.Again if the database has users elsewhere, and some node may run, or return to, release 0.14.
@@ -203,33 +268,36 @@ func (m *member) checkRelease(ctx context.Context, presence file.Lock) error {
 }
 
 // register takes the member's lock. For LMDB it finds a free tag, and begins with from.
-func (m *member) register(ctx context.Context, from dbindex.Tag) (err error) {
-	locks := m.view.cfg.Service
-	if m.alone {
-		return locks.Lock(ctx, m.lock(firstMemberByte, lastMemberByte), false)
+func (c *candidate) register(ctx context.Context, from dbindex.Tag) (err error) {
+	locks := c.view.cfg.Service
+	if c.Alone() {
+		return locks.Lock(ctx, c.lock(firstMemberByte, lastMemberByte), false)
 	}
-	if m.engine == dbindex.SQLite {
-		l := m.lock(firstMemberByte, firstMemberByte)
+	if c.engine == dbindex.SQLite {
+		l := c.lock(firstMemberByte, firstMemberByte)
 		l.Exclusive = false
 		return locks.Lock(ctx, l, false)
 	}
 	for i := range dbindex.Tag(dbindex.Tags) {
-		m.tag = (from + i) % dbindex.Tags
-		at := firstMemberByte + uint64(m.tag)
-		if err = locks.Lock(ctx, m.lock(at, at), false); !errors.Is(err, dc.Again) {
+		c.tag = (from + i) % dbindex.Tags
+		at := firstMemberByte + uint64(c.tag)
+		if err = locks.Lock(ctx, c.lock(at, at), false); !errors.Is(err, dc.Again) {
 			break
 		}
 	}
 	return err
 }
 
-func (h *handle) refuseDatabase(m *member) error {
-	why := fmt.Sprintf("sharing it needs a daemon that is root, a data file that is no link, and for LMDB a build "+
-		"with 64 bits and glibc, in at most %d tasks; run its users in one task", dbindex.Tags)
-	if h.view.cfg.Formats.Check(dc.Format015) != nil {
+func (h *handle) refuseDatabase(c *candidate, presence file.Lock) error {
+	why := fmt.Sprintf("sharing it needs a daemon that is root, a data file that is no link, and for LMDB at most %d "+
+		"tasks; run its users in one task", dbindex.Tags)
+	if c.Opaque() {
+		why = unprovedLayout
+	} else if h.view.cfg.Formats.Check(dc.Format015) != nil {
 		why = "sharing it needs release 0.15 on all nodes; finish the upgrade"
 	}
-	return h.refuseSharing(dc.Errorf(dc.Busy, "lock", m.name,
+	path, _ := h.inode.indexPath(presence)
+	return h.refuseSharing(dc.Errorf(dc.Busy, "lock", cmp.Or(path, c.name),
 		"the database is open in another task, on the host or on another node, and %s", why))
 }
 
@@ -281,7 +349,7 @@ func (h *handle) leaveDatabase(ctx context.Context, l file.Lock) (err error) {
 // ignore the errors of close, and LMDB closes its data file first.
 func (m *member) dropsCommits(ctx context.Context, by attemptID) bool {
 	f := m.view
-	if m.onlyReads.Load() || f.dirtyBytes.Load() == 0 && f.losses.added.Load() == m.losses {
+	if m.state().OnlyReads || f.dirtyBytes.Load() == 0 && f.losses.added.Load() == m.losses {
 		return false
 	}
 	untold := func(l *fileLoss) bool { return l.by == by && l.number > m.losses && !l.warned }
@@ -318,38 +386,6 @@ func (m *member) dataFiles(ctx context.Context) (inos []file.Ino) {
 	return inos
 }
 
-// databaseName tells whether l is a presence lock, by the name under which a thread has the file open. If the thread
-// cannot be inspected, the byte and the size have to do.
-func (n *inode) databaseName(thread uint32, l file.Lock) (name string, is bool) {
-	suffixes, plausible := []string{"-shm"}, true
-	if engineOf(l) == dbindex.LMDB {
-		suffixes, plausible = []string{"/lock.mdb"}, n.attr().Size >= dbindex.HeaderBytes
-		if plausible {
-			suffixes = append(suffixes, "-lock")
-		}
-	}
-	process, err := procfs.NewProc(int(thread))
-	if err != nil {
-		return n.ino.String(), plausible
-	}
-	descriptors, err := process.FileDescriptors()
-	if err != nil {
-		return n.ino.String(), plausible
-	}
-	for _, fd := range descriptors {
-		name, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", thread, fd))
-		name = strings.TrimSuffix(name, " (deleted)") // also after a lookup that has failed
-		if !slices.ContainsFunc(suffixes, func(s string) bool { return strings.HasSuffix(name, s) }) {
-			continue
-		}
-		info, err := process.FDInfo(fmt.Sprint(fd))
-		if err == nil && (info.Ino == "" || info.Ino == strconv.FormatUint(uint64(n.ino), 10)) { // from Linux 5.14 on
-			return pathIn(process, name), true
-		}
-	}
-	return "", false
-}
-
 // readHeader reads a file's present bytes at off. Those beyond its end are zeros.
 func (n *inode) readHeader(ctx context.Context, off int64) (header dbindex.Header, err error) {
 	if err = n.refresh(ctx); err == nil {
@@ -358,32 +394,41 @@ func (n *inode) readHeader(ctx context.Context, off int64) (header dbindex.Heade
 	return header, err
 }
 
-// lastCommit reads the number of LMDB's last commit from its data file.
-func (m *member) lastCommit(ctx context.Context) (last uint64, _ error) {
+// withData opens the database's main file for the time of a call.
+func (m *member) withData(ctx context.Context, use func(*inode) error) error {
 	f := m.view
 	a, err := f.cfg.Service.Lookup(ctx, m.index.attr().Parent, m.dataNames()[0])
 	if err != nil {
-		return 0, err
+		return err
 	}
 	c, err := f.cfg.Service.Open(ctx, a.Ino, fuse.R_OK)
 	if err != nil {
-		return 0, err
+		return err
 	}
 	defer f.cfg.Service.Closed(a.Ino)
-	data, off := f.acquire(&c), int64(0)
+	data := f.acquire(&c)
 	defer f.release(data)
-	for range 2 {
-		page, err := data.readHeader(ctx, off)
-		if err != nil {
-			return 0, err
+	return use(data)
+}
+
+// lastCommit reads the number of LMDB's last commit from its data file.
+func (m *member) lastCommit(ctx context.Context) (last uint64, _ error) {
+	err := m.withData(ctx, func(data *inode) error {
+		off := int64(0)
+		for range 2 {
+			page, err := data.readHeader(ctx, off)
+			if err != nil {
+				return err
+			}
+			commit, second, ok := page.Meta()
+			if !ok {
+				return m.cannotRepair()
+			}
+			last, off = max(last, commit), second
 		}
-		commit, second, ok := page.Meta()
-		if !ok {
-			return 0, m.cannotRepair()
-		}
-		last, off = max(last, commit), second
-	}
-	return last, nil
+		return nil
+	})
+	return last, err
 }
 
 func (m *member) cannotRepair() error {

@@ -7,10 +7,10 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"missingos/fs/datafs/internal/dbindex"
+	"missingos/fs/datafs/internal/turns"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -24,27 +24,17 @@ type member struct {
 	name   string
 	owner  uint64 // of its locks
 	tag    dbindex.Tag
-	alone  bool // it cannot take turns
 
 	life context.Context
 	end  context.CancelFunc
 
-	recalled  atomic.Bool
-	tended    atomic.Bool // see tendWaiters
-	onlyReads atomic.Bool // this turn began without a handle that can write
-	damaged   atomic.Bool // and so the index could not be repaired
+	step   chan struct{} // holds a token while a turn begins or ends, and guards the next two
+	losses uint64        // losses.added when the turn began
+	fullAt time.Time     // when keepTurn last locked fullByte
 
-	step   chan struct{} // holds a token while a turn begins or ends, and guards the next three
-	began  time.Time
-	losses uint64    // losses.added at that time
-	fullAt time.Time // when keepTurn last locked fullByte
-
-	mu       sync.Mutex
-	hasTurn  bool
-	mutexes  mutexState
-	filled   bool          // the kernel has got pages since the last drop began
-	delay    time.Duration // for faults during that drop; 0 unless the turn is to end
-	dropping chan struct{} // closed when its outcome is known; nil outside drops
+	mu      sync.Mutex
+	turns   turns.Member
+	dropped chan struct{} // closed at the end of the drop for which faults wait; nil outside such drops
 }
 
 // savedMember is a member for the next daemon.
@@ -54,19 +44,44 @@ type savedMember struct {
 	Tag                         uint32     `json:",omitempty"`
 	HasTurn, OnlyReads, Damaged bool       `json:",omitempty"`
 	Mutexes                     mutexState `json:",omitzero"`
+	Opaque                      bool       `json:",omitempty"`
+}
+
+// mutexState is turns.Mutexes for the next daemon.
+type mutexState struct {
+	Own     dbindex.Mutexes `json:",omitempty"`
+	Remote  dbindex.Mutexes `json:",omitempty"`
+	Waiters dbindex.Mutexes `json:",omitempty"`
 }
 
 func (h *handle) newMember(s savedMember) *member {
 	m := &member{
-		view: h.view, index: h.inode, pages: h.pages, step: make(chan struct{}, 1), hasTurn: s.HasTurn,
+		view: h.view, index: h.inode, pages: h.pages, step: make(chan struct{}, 1),
 		engine: dbindex.Engine(s.Engine), name: string(s.Name), owner: s.Owner, tag: dbindex.Tag(s.Tag),
-		mutexes: s.Mutexes,
 	}
+	m.turns = turns.New(m.engine, turns.State{
+		HasTurn: s.HasTurn, OnlyReads: s.OnlyReads, Damaged: s.Damaged, Opaque: s.Opaque,
+		Mutexes: turns.Mutexes(s.Mutexes),
+	})
 	m.life, m.end = context.WithCancel(context.Background())
-	m.onlyReads.Store(s.OnlyReads)
-	m.damaged.Store(s.Damaged)
 	return m
 }
+
+// report hands events to the member's state machine.
+func (m *member) report(events func(*turns.Member)) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	events(&m.turns)
+}
+
+// ask is report for an event that has an answer.
+func ask[Answer bool | dbindex.Mutexes | turns.State | turns.Plan](m *member, event func(*turns.Member) Answer) Answer {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return event(&m.turns)
+}
+
+func (m *member) state() turns.State { return ask(m, (*turns.Member).State) }
 
 // suspendMembers stops the connection's members, which keep their locks.
 func (f *FS) suspendMembers() map[file.Ino]savedMember {
@@ -74,10 +89,10 @@ func (f *FS) suspendMembers() map[file.Ino]savedMember {
 	for _, stored := range f.members.Range {
 		if m, ok := stored.(*member); ok {
 			m.stop()
-			mutexes, had := m.state()
+			s := m.state()
 			saved[m.index.ino] = savedMember{
-				uint64(m.engine), m.owner, []byte(m.name), uint32(m.tag), had, m.onlyReads.Load(), m.damaged.Load(),
-				mutexes,
+				uint64(m.engine), m.owner, []byte(m.name), uint32(m.tag), s.HasTurn, s.OnlyReads, s.Damaged,
+				mutexState(s.Mutexes), s.Opaque,
 			}
 		}
 	}
@@ -105,14 +120,7 @@ func (m *member) lock(start, end uint64) file.Lock {
 }
 
 // lacksTurn tells that the kernel has no pages but those that wait for the turn, as a drop would. m may be nil.
-func (m *member) lacksTurn() bool {
-	if m == nil {
-		return false
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return !m.hasTurn
-}
+func (m *member) lacksTurn() bool { return m != nil && !m.state().HasTurn }
 
 // user gives a handle through which the connection has locked the index, if possible one that can write; or nil.
 func (m *member) user() (user *handle) {
@@ -144,7 +152,11 @@ func (h *handle) asOpener(do func(context.Context) error) error {
 // storesTo tells whether a user of the database maps another file for writing, as LMDB does with MDB_WRITEMAP.
 func (m *member) storesTo(ctx context.Context, n *inode, p *connPages) bool {
 	return p.MayHaveStores() && slices.ContainsFunc(m.view.heldLocks(m.index.ino), func(l file.Lock) bool {
-		return l.Start == uint64(m.engine) && mayMap(ctx, l.PID, n.ino, true)
+		if l.Start != uint64(m.engine) {
+			return false
+		}
+		maps, known := mapsShared(ctx, l.PID, n.ino, true)
+		return maps || !known
 	})
 }
 

@@ -13,35 +13,21 @@ import (
 
 	"missingos/fs/datafs/internal/dbindex"
 	"missingos/fs/datafs/internal/host"
+	"missingos/fs/datafs/internal/turns"
 	"missingos/fs/internal/mounts"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
 )
 
-// A turn can end while a thread holds one of LMDB's mutexes. Its member then keeps a lock for that mutex until its next
-// turn, which shows the others that the holder lives. A futex belongs to one connection, so the release wakes no waiter
-// elsewhere. Their own daemon does that.
-
-// mutexState is what a member knows of the mutexes. It is saved for the next daemon.
-type mutexState struct {
-	Own     dbindex.Mutexes `json:",omitempty"` // held on its connection at the end of its last turn
-	Remote  dbindex.Mutexes `json:",omitempty"` // held elsewhere at the beginning of that turn, or of the present one
-	Waiters dbindex.Mutexes `json:",omitempty"` // for which a thread has begun to wait while they were remote
-}
+// This file keeps the locks that stand for LMDB's mutexes, and wakes their waiters, as package turns decides.
 
 var mutexBytes = map[dbindex.Mutexes]uint64{dbindex.Readers: readersByte, dbindex.Writer: writerByte}
 
-func (m *member) state() (_ mutexState, hasTurn bool) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.mutexes, m.hasTurn
-}
-
 // keepMutexes comes before the turn is unlocked.
 func (m *member) keepMutexes(ctx context.Context) error {
-	state, _ := m.state()
+	own := m.state().Mutexes.Own
 	for mutex, at := range mutexBytes {
-		if state.Own&mutex == 0 {
+		if own&mutex == 0 {
 			continue
 		}
 		if err := m.view.cfg.Service.Lock(ctx, m.lock(at, at), true); err != nil {
@@ -78,10 +64,7 @@ func (n *inode) tendWaiters() {
 		if !ok || f.restarting.Load() {
 			continue
 		}
-		if state, hasTurn := m.state(); state.Waiters == 0 && (state.Remote == 0 || !hasTurn) {
-			continue
-		}
-		if !m.tended.Swap(true) {
+		if ask(m, (*turns.Member).Tend) {
 			n.fs.done.Go(m.tend)
 		}
 	}
@@ -98,7 +81,7 @@ func (m *member) tend() {
 		f.failWaiters(func(ino file.Ino) bool { return ino == n.ino })
 		return
 	}
-	defer m.tended.Store(false)
+	defer m.report((*turns.Member).TendEnded)
 	if h := m.user(); h != nil {
 		_ = h.asOpener(m.wakeWaiters) // the next look tries again
 	}
@@ -110,12 +93,16 @@ func (m *member) wakeWaiters(ctx context.Context) error {
 	defer cancel()
 	defer context.AfterFunc(m.life, cancel)()
 	defer context.AfterFunc(m.view.own.life, cancel)()
-	state, hasTurn := m.state()
-	kept, err := m.keptElsewhere(ctx, state.Remote|state.Waiters)
-	if err == nil && hasTurn && state.Remote&^kept != 0 { // the next turn repairs the index
-		return m.endTurn(ctx)
-	} else if err != nil || state.Waiters&^kept == 0 {
+	state := m.state()
+	kept, err := m.keptElsewhere(ctx, state.Watched())
+	if err != nil {
 		return err
+	}
+	switch state.Tested(kept) {
+	case turns.Nothing:
+		return nil
+	case turns.EndTurn:
+		return m.endTurn(ctx)
 	}
 	select {
 	case m.step <- struct{}{}: // the call needs a page
@@ -133,9 +120,7 @@ func (m *member) wakeWaiters(ctx context.Context) error {
 	if err := m.view.dropPagesOf(ctx, m.index.ino, header.Futexes()...); err != nil {
 		return err
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.mutexes.Waiters, m.began = 0, time.Now()
+	m.report(func(t *turns.Member) { t.Woke(time.Now()) })
 	return nil
 }
 
@@ -143,7 +128,7 @@ func (m *member) wakeWaiters(ctx context.Context) error {
 func (m *member) abandonMutexes(thread uint32) {
 	const exiting = 0x4 // PF_EXITING
 	process, err := procfs.NewProc(int(thread))
-	if state, _ := m.state(); err != nil || state.Own == 0 {
+	if err != nil || m.state().Mutexes.Own == 0 {
 		return
 	}
 	stat, _ := process.Stat()
@@ -156,10 +141,8 @@ func (m *member) abandonMutexes(thread uint32) {
 		defer func() { <-m.step }()
 		ctx, _ = m.index.asUser(ctx)
 		header, _ := m.index.readHeader(ctx, 0)
-		m.mu.Lock()
-		dead := m.mutexes.Own & header.HeldBy(uint32(status.NSpids[len(status.NSpids)-1]))
-		m.mutexes.Own &^= dead
-		m.mu.Unlock()
+		id := uint32(status.NSpids[len(status.NSpids)-1])
+		dead := ask(m, func(t *turns.Member) dbindex.Mutexes { return t.HolderDied(&header, id) })
 		for mutex, at := range mutexBytes {
 			if dead&mutex != 0 {
 				_ = m.view.cfg.Service.Unlock(ctx, m.lock(at, at)) // it fails only for a part of a range
@@ -181,7 +164,7 @@ func (f *FS) failWaiters(lost func(file.Ino) bool) {
 			mapped := false
 			err := eachMapping(life, dropWithin, procfs.Procs{p}, func(m *procfs.ProcMap) {
 				ino, name := file.Ino(m.Inode), strings.TrimSuffix(m.Pathname, " (deleted)")
-				isIndex := strings.HasSuffix(name, "/lock.mdb") || strings.HasSuffix(name, "-lock")
+				isIndex := namesIndex(name, dbindex.LMDB)
 				if m.Dev == device && m.Offset == 0 && isIndex && lost(ino) && f.member(ino) == nil {
 					mapped = true
 					signalWaiters(p.PID, m.StartAddr)

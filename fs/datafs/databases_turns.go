@@ -12,24 +12,15 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"missingos/fs/datafs/internal/dbindex"
+	"missingos/fs/datafs/internal/turns"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
 )
 
-// Only the member that has the turn has pages of the index, so all processes see one memory. A turn is an exclusive
-// lock on turnByte, and goes as follows:
-//
-//  1. A page fault waits for that lock, and keeps asking about it, which its holder's node hears of.
-//  2. The member clears the index's mark "complete". If that was not set, it repairs the index.
-//  3. Its processes work, at no cost, until another member asks.
-//  4. It drops the pages, publishes the database's other files, then the index with the mark, and unlocks.
-const (
-	leastTurn  = 30 * time.Millisecond // so that a transaction gets done in one
-	writerTurn = 10 * leastTurn        // while a process has an exclusive lock or a mutex, for which others may wait
-	faultWait  = 4 * time.Millisecond  // see admit; it grows with each drop that a fault has made useless
-)
+// This file carries out the steps of a turn, as package turns decides them. The turn is an exclusive lock on turnByte.
+// A page fault waits for that lock, and keeps asking about it, which its holder's node hears of.
 
 // awaitTurn comes before a read. A fault that fails is a SIGBUS, so it waits for as long as h keeps its locks. It
 // waits for space only briefly, and the kernel tries several times.
@@ -56,7 +47,7 @@ func (h *handle) awaitTurn(cancel <-chan struct{}, in *fuse.ReadIn) fuse.Status 
 				synth.Report(ctx, dc.Errorf(dc.Busy, "mmap", m.name,
 					"still waiting for a user of the database in another task or on another node: %v", err))
 			}
-			retry.Sleep(ctx, leastTurn)
+			retry.Sleep(ctx, turns.LeastTurn)
 		} else if !f.restarting.Load() {
 			if st = f.status(ctx, err); err != nil {
 				m.abandonMutexes(in.Pid)
@@ -69,21 +60,20 @@ func (h *handle) awaitTurn(cancel <-chan struct{}, in *fuse.ReadIn) fuse.Status 
 	return fuse.OK
 }
 
-// admit tells whether the kernel may have pages now. A fault during the last drop of a turn belongs to the next turn.
-// But the drop may be waiting for that very page, so the fault is served after a delay, and the drop is repeated.
+// admit tells whether the kernel may have pages now.
 func (m *member) admit() bool {
 	m.mu.Lock()
-	defer m.mu.Unlock()
-	if dropping, delay := m.dropping, m.delay; dropping != nil && !m.filled {
-		m.mu.Unlock()
-		select {
-		case <-dropping:
-		case <-time.After(delay):
-		}
-		m.mu.Lock()
+	verdict, delay := m.turns.Fault()
+	dropped := m.dropped
+	m.mu.Unlock()
+	if verdict != turns.AwaitDrop {
+		return verdict == turns.Serve
 	}
-	m.filled = m.filled || m.hasTurn
-	return m.hasTurn
+	select {
+	case <-dropped:
+	case <-time.After(delay):
+	}
+	return ask(m, func(t *turns.Member) bool { return t.FaultWaited() == turns.Serve })
 }
 
 // show converts pages of the file to what the connection's processes see. m may be nil.
@@ -92,9 +82,7 @@ func (m *member) show(off int64, pages []byte) {
 		return
 	}
 	m.tag.Translate(off, pages)
-	if off == 0 && len(pages) >= dbindex.HeaderBytes && m.damaged.Load() {
-		(*dbindex.Header)(pages).Repair(0, 0)
-	}
+	m.report(func(t *turns.Member) { t.Show(off, pages) })
 }
 
 func (m *member) beginFirstTurn(ctx context.Context, h *handle) error {
@@ -109,7 +97,7 @@ func (m *member) beginTurn(ctx context.Context) error {
 	select {
 	case m.step <- struct{}{}:
 		defer func() { <-m.step }()
-	case <-time.After(leastTurn): // another fault may have begun the turn, whose end waits for the caller's page
+	case <-time.After(turns.LeastTurn): // another fault may have begun the turn, whose end waits for the caller's page
 		return ctx.Err()
 	}
 	return m.takeTurn(ctx)
@@ -123,12 +111,12 @@ func (m *member) takeTurn(ctx context.Context) error {
 	if err := m.lockTurn(ctx); err != nil {
 		return err
 	}
-	m.onlyReads.Store(true) // first, so that a writer who joins now is either found or ends this turn
+	m.report((*turns.Member).Locked) // first, so that a writer who joins now is either found or ends this turn
 	h := m.user()
 	if h == nil || m.view.member(m.index.ino) != m { // the node has lost its locks meanwhile
 		return m.view.cfg.Service.Unlock(ctx, m.lock(turnByte, lastMemberByte))
 	}
-	m.onlyReads.Store(!h.writable)
+	m.report(func(t *turns.Member) { t.Through(h.writable) })
 	if err := m.loadFiles(); err != nil {
 		return err
 	}
@@ -159,7 +147,7 @@ func (m *member) lockTurn(ctx context.Context) error {
 	asking.Go(func() {
 		defer cancel()
 		began := time.Now()
-		for pause := (retry.Backoff{First: leastTurn / 3, Max: 3 * leastTurn}); !m.view.restarting.Load(); {
+		for pause := (retry.Backoff{First: turns.LeastTurn / 3, Max: 3 * turns.LeastTurn}); !m.view.restarting.Load(); {
 			once, stop := context.WithTimeout(ctx, time.Second)
 			if _, _, _ = locks.Conflict(once, turn); time.Since(began) > databaseWait {
 				_, found, _ := locks.Conflict(once, m.lock(fullByte, fullByte))
@@ -178,53 +166,55 @@ func (m *member) lockTurn(ctx context.Context) error {
 }
 
 // takeIndex is step 2. first says that the index was built on this connection.
-func (m *member) takeIndex(ctx context.Context, h *handle, first bool) error {
-	state, _ := m.state()
-	if state.Own == 0 { // otherwise its transaction has gone on since the last turn
+func (m *member) takeIndex(ctx context.Context, h *handle, first bool) (err error) {
+	if m.state().Mutexes.Own == 0 { // otherwise its transaction has gone on since the last turn
 		m.losses = m.view.losses.added.Load()
 	}
-	header, err := m.index.readHeader(ctx, 0)
+	// Find out what the last holder has left, and which holders of mutexes are alive.
+	found := turns.Found{First: first, Writable: h.writable}
+	found.Header, err = m.index.readHeader(ctx, 0)
 	if err != nil {
 		return err
 	}
-	if state.Remote, err = m.keptElsewhere(ctx, header.Held()&^state.Own); err != nil {
+	held := ask(m, func(t *turns.Member) dbindex.Mutexes { return t.HeldElsewhere(&found.Header) })
+	found.Remote, err = m.keptElsewhere(ctx, held)
+	if err != nil {
 		return err
 	}
-	was, alive := header, state.Own|state.Remote
-	damaged := header.Is(m.engine) && (!header.Complete() || header.Held()&^alive != 0) && !first
-	if m.engine == dbindex.LMDB && (damaged || alive != 0) && (!header.Movable() || !h.writable) {
-		return m.cannotRepair()
-	}
+	plan := ask(m, func(t *turns.Member) turns.Plan { return t.Prepare(found) })
 	var lastCommit uint64
-	if damaged && m.engine == dbindex.LMDB {
-		if lastCommit, err = m.lastCommit(ctx); err != nil {
-			return err
-		}
+	switch {
+	case plan.Obstacle == turns.Unrepairable:
+		err = m.cannotRepair()
+	case plan.Obstacle == turns.Foreign:
+		err = h.refuseSharing(dc.Errorf(dc.Busy, "mmap", m.name, "the database is open elsewhere, and %s", unprovedLayout))
+	case plan.NeedsCommit:
+		lastCommit, err = m.lastCommit(ctx)
 	}
-	if damaged {
-		header.Repair(lastCommit, alive)
+	if err != nil {
+		return err
 	}
-	header.Adopt(state.Own, state.Remote)
-	if header.SetComplete(false); h.writable && header.Is(m.engine) && header != was {
+
+	// Publish the index without its mark, so that it is repaired if this turn never ends.
+	header, write := plan.Header(lastCommit)
+	if write {
 		err = m.writeHeader(ctx, h, header)
 	}
-	if err = cmp.Or(err, h.told(ctx, m.index.flush(ctx))); err != nil {
-		return err
+	published := h.told(ctx, m.index.flush(ctx))
+	if err != nil || published != nil {
+		return cmp.Or(err, published)
 	}
-	m.damaged.Store(damaged && !h.writable)
-	m.admitFaults(ctx, state)
+	m.report(func(t *turns.Member) { t.Begin(plan) })
+	m.admitFaults(ctx)
 	return nil
 }
 
 // admitFaults is step 3.
-func (m *member) admitFaults(ctx context.Context, state mutexState) {
-	if state.Own != 0 {
+func (m *member) admitFaults(ctx context.Context) {
+	if m.state().Mutexes.Own != 0 {
 		_ = m.view.cfg.Service.Unlock(ctx, m.lock(readersByte, writerByte)) // it fails only for a part of a range
 	}
-	state.Own = 0
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.hasTurn, m.began, m.mutexes = true, time.Now(), state
+	m.report(func(t *turns.Member) { t.Continue(time.Now()) })
 }
 
 func (m *member) writeHeader(ctx context.Context, h *handle, header dbindex.Header) error {
@@ -234,11 +224,11 @@ func (m *member) writeHeader(ctx context.Context, h *handle, header dbindex.Head
 
 // recall ends the turn in the background. After a failure, the next question brings another try.
 func (m *member) recall() {
-	if m.view.restarting.Load() || m.recalled.Swap(true) {
+	if m.view.restarting.Load() || !ask(m, (*turns.Member).Recall) {
 		return
 	}
 	m.view.blocks.background(func(context.Context) {
-		defer m.recalled.Store(false)
+		defer m.report((*turns.Member).RecallEnded)
 		m.view.awaitTasks()
 		h := m.user()
 		if h == nil {
@@ -261,8 +251,10 @@ func (m *member) endTurn(ctx context.Context) error {
 	if !m.fullAt.IsZero() && time.Since(m.fullAt) > databaseWait { // there may be space again
 		m.fullAt, _ = time.Time{}, m.view.cfg.Service.Unlock(ctx, m.lock(fullByte, fullByte))
 	}
-	retry.Sleep(m.life, leastTurn-time.Since(m.began))
-	pollUntil(m.life, writerTurn-time.Since(m.began), func() bool { return !m.writes() })
+	var least, forWriter time.Duration
+	m.report(func(t *turns.Member) { least, forWriter = t.Rest(time.Now()) })
+	retry.Sleep(m.life, least)
+	pollUntil(m.life, forWriter-max(least, 0), func() bool { return !m.writes() })
 	h, had := m.user(), !m.lacksTurn()
 	if h == nil || m.life.Err() != nil {
 		return nil
@@ -289,8 +281,7 @@ func (m *member) keepTurn(ctx context.Context, h *handle, had bool) error {
 	}
 	version, unpublished := n.attr().Version, n.dirtySince(0)
 	header, err := n.readHeader(ctx, 0)
-	if err == nil && header.Complete() && !m.onlyReads.Load() {
-		header.SetComplete(false)
+	if err == nil && ask(m, func(t *turns.Member) bool { return t.Reopen(&header) }) {
 		if err = m.writeHeader(ctx, h, header); err != nil {
 			return err
 		}
@@ -298,8 +289,8 @@ func (m *member) keepTurn(ctx context.Context, h *handle, had bool) error {
 			err = nil // the mark was never published
 		}
 	}
-	if state, _ := m.state(); err == nil {
-		m.admitFaults(ctx, state)
+	if err == nil {
+		m.admitFaults(ctx)
 	}
 	return err
 }
@@ -321,23 +312,20 @@ func (m *member) withdrawPages(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout/2)
 	defer cancel()
 	defer context.AfterFunc(m.life, cancel)()
-	state, _ := m.state()
-	for delay, began := faultWait, time.Now(); !m.lacksTurn(); delay = min(delay+faultWait, 3*leastTurn) {
-		m.mu.Lock()
-		m.delay = delay
-		m.mu.Unlock()
-		err := m.index.dropUnless(ctx, m.pages, func() bool { return false })
-		header, unread := m.index.readHeader(ctx, 0)
-		fills := m.pages.Fills()
-		locked := header.Held()&^state.Remote != 0 && time.Since(began) < writerTurn
-		m.afterDrop(err == nil && unread == nil && !locked, &header)
-		if err = errors.Join(err, unread); err != nil {
+	for afresh, began := true, time.Now(); !m.lacksTurn(); {
+		m.report(func(t *turns.Member) { t.Withdraw(afresh) })
+		dropErr := m.index.dropUnless(ctx, m.pages, func() bool { return false })
+		header, readErr := m.index.readHeader(ctx, 0)
+		fills, err := m.pages.Fills(), errors.Join(dropErr, readErr)
+		locked := ask(m, func(t *turns.Member) bool { return t.AwaitsRelease(&header, time.Since(began)) })
+		m.afterDrop(err == nil && !locked, &header)
+		if err != nil {
 			return err
 		}
 		if locked { // its release needs a page
-			pollUntil(ctx, leastTurn, func() bool { return !m.pages.HasDropped(fills) || m.pages.Fills() != fills })
-			delay = 0
+			pollUntil(ctx, turns.LeastTurn, func() bool { return !m.pages.HasDropped(fills) || m.pages.Fills() != fills })
 		}
+		afresh = locked
 	}
 	return nil
 }
@@ -349,29 +337,26 @@ func (m *member) beforeDrop() {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.delay > 0 && m.dropping == nil {
-		m.filled, m.dropping = false, make(chan struct{})
+	if m.turns.DropBegins() {
+		m.dropped = make(chan struct{})
 	}
 }
 
-// afterDrop gives up the right to pages, if the drop has left none.
-func (m *member) afterDrop(succeeded bool, header *dbindex.Header) {
+// afterDrop gives up the right to pages, if the drop is final and has left none.
+func (m *member) afterDrop(final bool, header *dbindex.Header) {
 	select {
 	case m.pages.Turn <- struct{}{}:
 		defer func() { <-m.pages.Turn }()
 	default: // another drop has begun, and would wait for the next turn
-		succeeded = false
+		final = false
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.dropping != nil {
-		m.hasTurn = m.filled || !succeeded
-		close(m.dropping)
+	m.turns.DropEnded(final, header)
+	if m.dropped != nil {
+		close(m.dropped)
+		m.dropped = nil
 	}
-	if s := &m.mutexes; !m.hasTurn {
-		s.Own, s.Waiters = header.Held()&^s.Remote, s.Waiters|header.Awaited()&s.Remote
-	}
-	m.delay, m.dropping = 0, nil
 }
 
 // publish makes all that the member has written visible, the index last. had says that a turn ends.
@@ -392,9 +377,8 @@ func (m *member) publish(ctx context.Context, h *handle, had bool) error {
 		return failure
 	}
 	header, err := m.index.readHeader(ctx, 0)
-	complete := had && !m.lostWrites(append(files, m.index))
-	if complete && header.Is(m.engine) && h.writable && !m.onlyReads.Load() && m.index.attr().Nlink > 0 {
-		header.SetComplete(true)
+	complete := had && !m.lostWrites(append(files, m.index)) && h.writable && m.index.attr().Nlink > 0
+	if complete && ask(m, func(t *turns.Member) bool { return t.Complete(&header) }) {
 		err = m.writeHeader(ctx, h, header)
 	}
 	return cmp.Or(err, m.index.handOver(ctx))

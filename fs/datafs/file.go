@@ -9,11 +9,13 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/dbindex"
 	"missingos/fs/datafs/internal/marks"
 	"missingos/fs/datafs/internal/pagecache"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/leaseclock"
 )
 
 const fmodeExec = 0x20 // in open flags: the kernel opens the file to execute it
@@ -35,6 +37,7 @@ type handle struct {
 	losses   int                      // of the inode when it was opened: with the next it is stale
 	fence    atomic.Pointer[dc.Fence] // what its writes are conditioned on
 	locker   synth.LockingThread
+	openedAt time.Duration // by leaseclock.Now; 0 if an earlier daemon has opened it
 
 	drops       int        // of the inode, as of its open or last fsync; under inode.mu
 	dropped     error      // of an earlier daemon, which no fsync has reported; under inode.mu
@@ -229,7 +232,7 @@ func (f *FS) openHandle(by *opener, flags uint32, c *file.Content, out *fuse.Ope
 	if f.mayCache(by, flags, c.Attr) {
 		out.Fh |= cachedBit
 	}
-	h := f.newHandle(out.Fh, by, flags, c)
+	h := f.newHandle(out.Fh, by, flags, c, leaseclock.Now())
 	if h.bypasses() {
 		out.OpenFlags |= fuse.FOPEN_DIRECT_IO
 	}
@@ -242,8 +245,8 @@ func (h *handle) bypasses() bool {
 	return h.appends || !cached && (h.view.guest || !h.writable && h.view.mapsDirect.Load())
 }
 
-func (f *FS) newHandle(number uint64, by *opener, flags uint32, c *file.Content) *handle {
-	h := &handle{inode: f.acquire(c), number: number, by: by, flags: flags}
+func (f *FS) newHandle(number uint64, by *opener, flags uint32, c *file.Content, openedAt time.Duration) *handle {
+	h := &handle{inode: f.acquire(c), number: number, by: by, flags: flags, openedAt: openedAt}
 	h.losses = h.inode.lossesSoFar() // first: it may add a loss
 	h.lossesAdded = f.losses.added.Load()
 	writes := flags&unix.O_ACCMODE != unix.O_RDONLY
@@ -291,8 +294,14 @@ func (f *FS) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out 
 	if err != nil {
 		return f.status(ctx, err)
 	}
+	f.indexNames.note(a.Ino, name)
 	if !existed {
-		f.openHandle(by, in.Flags, &file.Content{Attr: a, To: 1 << 62}, &out.OpenOut).claimMade(ctx)
+		h := f.openHandle(by, in.Flags, &file.Content{Attr: a, To: 1 << 62}, &out.OpenOut)
+		h.claimMade(ctx)
+		if name == dbindex.BerkeleyRegion && h.pageUse().Maps { // its content is stored through the mapping
+			h.inode.setKeeper(dbindex.BerkeleyDB)
+			h.reserveSoon(ctx)
+		}
 	} else if a, err = f.reopen(ctx, in, a, &out.OpenOut); err != nil {
 		return f.status(ctx, err)
 	}
@@ -392,7 +401,11 @@ func (f *FS) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	defer stop()
 	defer h.inode.updateSizes(ctx, h.pages, pagecache.ForCommits)
 	defer h.inode.updateOthers(ctx, h.pages)
-	return f.status(ctx, h.fsync(ctx, cancel, &in.InHeader))
+	err := h.fsync(ctx, cancel, &in.InHeader)
+	if err == nil && h.clashed.Load() && h.stored.Load() { // an earlier connection has replaced its stores
+		err = h.clashError()
+	}
+	return f.status(ctx, err)
 }
 
 // Release implements fuse.RawFileSystem.
@@ -425,6 +438,7 @@ func (f *FS) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	_, _ = h.checkLocks(ctx) // a loss that nobody has heard of is not left for who opens the file next
 	n.unuse(h)
 	h.closePages()
+	h.leaveReservation(ctx)
 	last := f.release(n)
 	f.cfg.Service.Closed(n.ino)
 	n.mu.Lock()

@@ -30,6 +30,13 @@ func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.Rea
 	if st := h.awaitTurn(cancel, in); !st.Ok() {
 		return nil, st
 	}
+	fills := in.ReadFlags&fuse.READ_LOCKOWNER == 0 // only reads that bypass the kernel's cache name their lock owner
+	checked := fills && h.needsReservation()
+	if checked {
+		if st := h.admitMapping(cancel, in); !st.Ok() {
+			return nil, st
+		}
+	}
 	ctx, stop, err := f.beginOn(h.by, cancel, &in.InHeader)
 	defer stop()
 	if err != nil {
@@ -42,12 +49,15 @@ func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.Rea
 		return nil, f.status(ctx, err)
 	}
 	read := h.fillPages
-	if in.ReadFlags&fuse.READ_LOCKOWNER != 0 { // only reads that bypass the kernel's cache name their lock owner
+	if !fills {
 		read = h.read
 	}
 	n, err := read(ctx, in, buf[:min(len(buf), int(in.Size))])
 	if err != nil {
 		return nil, f.status(ctx, err)
+	}
+	if h.recognize(int64(in.Offset), buf[:n]) && fills && !checked {
+		return f.Read(cancel, in, buf)
 	}
 	return fuse.ReadResultData(buf[:n]), fuse.OK
 }
@@ -76,7 +86,9 @@ func (f *FS) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint3
 	defer f.losses.table.Load().Remove(slot)
 	n, st := f.write(cancel, in, data)
 	if int(n) < len(data) {
-		f.losePages(ino, by)
+		if h := f.handle(in.Fh); h == nil || !h.clashed.Load() { // or the fsync of the file's first user would fail too
+			f.losePages(ino, by)
+		}
 		f.refusedPages(ino)
 	}
 	return n, st

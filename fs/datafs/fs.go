@@ -116,6 +116,7 @@ type shared struct {
 	own        *FS // the node's own mount
 	walker     pathWalker
 	recent     recentLookups
+	indexNames indexNames
 	kernels    kernelcache.Set
 	started    time.Time
 	misses     missedNames

@@ -187,7 +187,7 @@ func (f *FS) revive(ctx context.Context, in *fuse.InHeader, ino file.Ino, fh uin
 	if fh&cachedBit == 0 && (f.guest || flags&unix.O_ACCMODE != unix.O_RDWR) {
 		flags |= unix.O_DIRECT
 	}
-	h := f.newHandle(fh, by, flags, &c)
+	h := f.newHandle(fh, by, flags, &c, 0)
 	if h.pages.Follows() {
 		h.usesPages(ctx)
 		f.blocks.background(h.inode.followChange)

@@ -137,6 +137,12 @@ func (f *FS) lock(cancel <-chan struct{}, in *fuse.LkIn, h *handle, wait bool) f
 	ctx, stop = f.finishing(h.by, &in.InHeader) // it is held now, whatever signal comes
 	defer stop()
 	err = n.refresh(ctx)
+	if err == nil {
+		err = n.claimLocks(ctx)
+	}
+	if err == nil {
+		err = h.admitLock(ctx, l)
+	}
 	if err == nil && !had && !l.Exclusive && mayBePresence(l) {
 		err = h.join(ctx, l, false)
 	}

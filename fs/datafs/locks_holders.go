@@ -33,9 +33,12 @@ type handleLocks struct {
 	unmapped   atomic.Bool  // it has lost its locks, and nobody had the file mapped afterwards
 	noMember   atomic.Bool  // it has locks from a daemon that saved no member, as that of 0.14 never does
 	wrote      atomic.Bool  // by write(2), since its last unlock of the whole file
-	clashed    atomic.Bool  // see refuseStores
+	clashed    atomic.Bool  // see failMappers
+	stored     atomic.Bool  // the kernel has written pages back through it, so it was mapped
+	peeked     atomic.Bool  // see admitLock
 
-	notMapping atomic.Pointer[addressSpace] // see releaseStores
+	addressSpace atomic.Pointer[addressSpace] // see lacksMapping
+	waitingSince atomic.Pointer[time.Time]    // see awaitReservation
 }
 
 // holderEnding tells whether the holder of a lock has ended, or may be about to release it. It does not block.

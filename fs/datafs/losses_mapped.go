@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"missingos/fs/datafs/internal/marks"
+	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/leaseclock"
 )
@@ -67,6 +68,9 @@ func (f *FS) PrepareUnmount() {
 	if f.stopping.Store(true); f.restarting.Load() {
 		return
 	}
+	ctx, cancel := context.WithTimeout(context.Background(), dc.OpTimeout/2)
+	defer cancel()
+	f.handOverAllStores(ctx)
 	f.losses.eachUnmapped(func(_ marks.Slot, m *mappableFile) { m.unmapped = true })
 }
 

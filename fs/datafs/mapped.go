@@ -11,20 +11,34 @@ import (
 )
 
 // writeBack takes pages that were stored to through a mapping. A drop may be waiting for it, so it waits only for
-// that of the host's pages: a clash with those must be found before the task can succeed.
+// those of connections that were there first, and only briefly.
 func (h *handle) writeBack(ctx context.Context, off int64, data []byte) error {
 	who, _ := dc.PrincipalOf(ctx)
 	n, p := h.inode, h.pages
+	h.stored.Store(true)
+	if h.clashed.Load() {
+		return h.clashError()
+	}
+	if h.recognize(off, data) && h.reserveSoon(ctx) {
+		h.view.failMappers(n)
+		return h.refuseReserved("mmap")
+	}
+	h.awaitEarlier(ctx, pagesAround(off, data))
 	var conflict error // of some page; the others are written
 	at := placement{off: off, applied: true, attempt: writes.Attempt{Reads: pagesAround(off, data), Pages: true}}
 	err := n.writeFrom(ctx, who, h, at, func() (merged []byte, err error) {
+		if err := h.checkPostponed(ctx); err != nil {
+			return nil, err
+		}
 		if !n.ordered() { // they are buffered without the claim, so no grant has checked them
 			if err := n.doubtPages(ctx); err != nil {
 				return nil, err
 			}
 		}
 		merged, conflict, err = h.mergePages(ctx, off, data)
-		p.Stored(off, off+int64(len(data)))
+		if err == nil {
+			p.Stored(off, off+int64(len(data)))
+		}
 		return merged, err
 	})
 	if err != nil {
@@ -32,9 +46,7 @@ func (h *handle) writeBack(ctx context.Context, off int64, data []byte) error {
 	}
 	p.Stored(off, off+int64(len(data))) // again, for the pages that were read meanwhile
 	p.Twins.Wrote(off, data, true, p.NeedsTwins())
-	if own := n.pages.Conn(h.view.own); h.view.guest && own != nil && own.MayHaveStores() && !own.MayHoldPage() {
-		n.awaitEach(ctx, p, []*connPages{own}, n.catchUp)
-	}
+	h.awaitEarlier(ctx, pagesAround(off, data)) // again, so that a task fails before it can succeed
 	n.catchUpLater(n.pages.Outdated(p)...)
 	return conflict
 }
@@ -62,14 +74,8 @@ func (h *handle) mergePages(ctx context.Context, off int64, data []byte) (_ []by
 	if err != nil {
 		return nil, nil, err
 	}
-	for at := 0; at < size; at += os.Getpagesize() {
-		page, end := off+int64(at), min(at+os.Getpagesize(), size)
-		if others := p.LacksStores(page); others != nil && p.Twins.Clash(merged[at:], page, data[at:end]) {
-			if conflict == nil {
-				data, conflict = slices.Clone(data), h.refuseStores(others)
-			}
-			copy(data[at:end], merged[at:])
-		}
+	if err := h.settleClashes(merged[:size], off, data); err != nil {
+		return nil, nil, err
 	}
 	doubt := p.Twins.Doubt()
 	if doubted && !p.Twins.Covers(off, data) {

@@ -3,10 +3,11 @@ package datafs
 import (
 	"context"
 	"fmt"
-	"maps"
+	"io"
 	"os"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -15,7 +16,6 @@ import (
 
 	"missingos/fs/datafs/internal/host"
 	"missingos/fs/internal/mounts"
-	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
@@ -29,43 +29,38 @@ const mapsTimeout = 5 * time.Second
 // mapsKept is how long an addressSpace is believed.
 const mapsKept = 100 * time.Millisecond
 
+// maxUnlockMapsBytes is how much of a process's list of mappings an unlock reads. More would cost more than a drop.
+const maxUnlockMapsBytes = 64 * dc.KiB
+
 // sharedMemory matches the paths of mappings that are on no FUSE mount, although their major number is 0 too.
 var sharedMemory = regexp.MustCompile(`^(/dev/|/SYSV|/memfd:|[^/])`)
 
-// An addressSpace is a process that was found without a shared mapping of a file.
+// An addressSpace is what was found in a process of some size.
 type addressSpace struct {
-	thread uint32
-	size   string
-	at     time.Time
+	thread    uint32
+	size      string
+	at        time.Time
+	lacksFile bool
 }
 
-// releaseStores comes before a thread gives up bytes of l. What it has stored under an exclusive lock is written back,
-// since a holder on another node could not ask for that.
-func (h *handle) releaseStores(ctx context.Context, thread uint32, l file.Lock) error {
-	f, n := h.view, h.inode
-	exclusive := func(held file.Lock) bool { return held.Exclusive && held.SameHolder(l) && held.Overlaps(l) }
-	if !h.pages.MayHaveStores() || !f.reachesPages() || f.member(n.ino) != nil ||
-		!slices.ContainsFunc(f.heldLocks(n.ino), exclusive) {
-		return nil
-	}
-	if f.guest && !h.pages.HasCached() { // its reads and writes leave no pages, so some process of it maps the file
-		return n.dropPages(ctx, h.pages)
+// lacksMapping tells that no stores can have been made under l, which a thread gives up. Most programs that lock a file
+// never map it. It takes a bounded time, and is false in doubt.
+func (h *handle) lacksMapping(ctx context.Context, thread uint32, l file.Lock) bool {
+	if h.view.guest && !h.pages.HasCached() { // its reads and writes leave no pages, so some process of it maps the file
+		return false
 	}
 	if l.End == file.LockEnd && l.Start == 0 && !h.wrote.Swap(false) && h.othersMayMap(thread) {
-		return n.dropPages(ctx, h.pages)
+		return false
 	}
-	// Most programs that lock a file never map it. Their mappings are read again only when their total size changes.
+	// The mappings are read again only when their total size changes.
 	sizes, _ := os.ReadFile(fmt.Sprintf("/proc/%d/statm", thread))
 	size, _, _ := strings.Cut(string(sizes), " ")
-	if was := h.notMapping.Load(); was != nil && was.thread == thread && was.size == size &&
-		time.Since(was.at) < mapsKept {
-		return nil
+	found := h.addressSpace.Load()
+	if found == nil || found.thread != thread || found.size != size || time.Since(found.at) >= mapsKept {
+		found = &addressSpace{thread, size, time.Now(), listLacks(ctx, thread, h.inode.ino)}
+		h.addressSpace.Store(found)
 	}
-	if !mayMap(ctx, thread, n.ino, false) { // mprotect(2) may have followed the stores
-		h.notMapping.Store(&addressSpace{thread, size, time.Now()})
-		return nil
-	}
-	return n.dropPages(ctx, h.pages)
+	return found.lacksFile
 }
 
 // othersMayMap tells whether a thread may have locked h for a process that maps the file through any handle.
@@ -77,6 +72,37 @@ func (h *handle) othersMayMap(thread uint32) bool {
 	return err != nil || len(children) > 0
 }
 
+// listLacks tells that a thread has few mappings, and no shared one of a file. One that cannot be written counts,
+// since mprotect(2) may have followed the stores.
+func listLacks(ctx context.Context, thread uint32, ino file.Ino) bool {
+	ctx, cancel := context.WithTimeout(ctx, dropWithin)
+	defer cancel()
+	var list []byte
+	_, err := chans.Await(ctx, 0, func() error {
+		f, err := os.Open(fmt.Sprintf("/proc/%d/maps", thread))
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		list, err = io.ReadAll(io.LimitReader(f, maxUnlockMapsBytes))
+		return err
+	})
+	if err != nil || len(list) == 0 || len(list) == maxUnlockMapsBytes {
+		return false
+	}
+	number := strconv.FormatUint(uint64(ino), 10)
+	for line := range strings.Lines(string(list)) {
+		if !strings.Contains(line, number) {
+			continue
+		}
+		fields := strings.Fields(line) // addresses, permissions, offset, device, inode
+		if len(fields) > 4 && fields[4] == number && strings.HasSuffix(fields[1], "s") {
+			return false
+		}
+	}
+	return true
+}
+
 func (f *FS) heldLocks(ino file.Ino) []file.Lock {
 	if f.lockLister == nil {
 		return nil
@@ -84,58 +110,20 @@ func (f *FS) heldLocks(ino file.Ino) []file.Lock {
 	return f.lockLister.HeldLocks(ino)
 }
 
-// refuseStores is for pages in which one of some other connections has stored to the same bytes. Few programs call
-// msync, so the next fault fails too, and a task is ended. The kernel does not say whose stores it writes back, so that
-// holds for all that could map the file. A program outside tasks may end unaware, so then the others' tasks end too.
-func (h *handle) refuseStores(others []*FS) error {
-	f := h.view
-	f.mu.Lock()
-	handles := slices.Collect(maps.Values(f.handles))
-	f.mu.Unlock()
-	for _, user := range handles {
-		if user.inode != h.inode || !user.pageUse().Maps {
-			continue
-		}
-		user.clashed.Store(true)
-		user.task.end(lostStores)
-		for _, other := range others {
-			if user.task == nil && h.inode.pages.Conn(other) != nil {
-				other.task.Load().end(lostStores)
-			}
-		}
-	}
-	return h.clashError()
-}
-
-func (h *handle) clashError() error {
-	return h.refuseSharing(dc.Errorf(dc.Conflict, "mmap", h.inode.ino.String(),
-		"another task or the host has stored to the same bytes, and they share no memory with this process; "+
-			"lock the file around such stores, or run both programs in one task"))
-}
-
-// refuseSharing returns err. A task may not live to read its own .dc/errors, so that of the node gets a line too.
-func (h *handle) refuseSharing(err error) error {
-	if h.view.guest {
-		header := h.by.header
-		header.Unique = 0 // it is no request of that connection
-		ctx, stop := h.view.own.door.Context(nil, &header, dc.OpTimeout)
-		defer stop()
-		synth.Report(ctx, err)
-	}
-	return err
-}
-
-// mayMap tells whether a thread has a shared mapping of a file, or cannot be inspected soon.
-func mayMap(ctx context.Context, thread uint32, ino file.Ino, onlyWritable bool) bool {
+// mapsShared tells whether a thread has a shared mapping of a file. known is false if it cannot be inspected soon.
+func mapsShared(ctx context.Context, thread uint32, ino file.Ino, onlyWritable bool) (maps, known bool) {
 	process, err := procfs.NewProc(int(thread))
 	if err != nil {
-		return true
+		return false, false
 	}
 	inspected, found := false, false
 	err = eachMapping(ctx, dropWithin, procfs.Procs{process}, func(m *procfs.ProcMap) {
 		inspected, found = true, found || m.Inode == uint64(ino) && m.Perms.Shared && (m.Perms.Write || !onlyWritable)
 	})
-	return err != nil || !inspected || found
+	if err != nil {
+		return false, false
+	}
+	return found, inspected
 }
 
 // mappedInodes has the devices on which each inode number is mapped. Some are of other file systems.

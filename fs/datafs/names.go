@@ -44,6 +44,7 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 	f.failed.Store(0)
 	f.trash.note(a)
 	f.quotas.note(a)
+	f.indexNames.note(a.Ino, name)
 	n := f.open(a.Ino)
 	if n != nil {
 		if a, err = n.settled(ctx, a); err == nil {

@@ -75,7 +75,7 @@ func (h *handle) usesPages(ctx context.Context) {
 func (h *handle) keepPages(ctx context.Context, a file.Attr, out *fuse.OpenOut) {
 	f, program := h.view, h.flags&fmodeExec != 0
 	// Kept pages may have no twins.
-	mayKeep := !h.writable || !h.direct && !h.pages.NeedsTwins()
+	mayKeep := !h.writable || !h.direct && !h.pages.NeedsTwins() && !h.needsReservation()
 	// The kernel makes no request before it maps or splices a kept page, so those need the claim now.
 	claimed := h.isCached() || mayKeep && !program && f.kernel.WasOpened(a)
 	if claimed {
@@ -164,6 +164,9 @@ func (h *handle) write(ctx context.Context, in *fuse.WriteIn, data []byte) error
 	n.collectStores(ctx, p)
 	err := h.buffer(ctx, in, data, route, applied)
 	n.updateOthers(ctx, p)
+	if err == nil && h.recognize(off, data) {
+		h.reserveSoon(ctx)
+	}
 
 	raced = applied && p.EndWrite()
 	if raced && !through && err == nil {

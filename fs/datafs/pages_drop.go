@@ -239,6 +239,8 @@ func (f *FS) tendPages(files []*inode) {
 	for _, n := range files {
 		n.catchUpLater(n.pages.LackingWrites()...)
 		n.tendWaiters()
+		n.tendStores()
+		n.tendReservation()
 		if n.staysUnclaimed() && canInspect(n.pagedBy.Load()) {
 			unclaimed = append(unclaimed, n)
 		}

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/dbindex"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
@@ -121,6 +122,10 @@ func (f *FS) resumeFiles(service Resumer, saved *savedState) (handles []resumedH
 		}
 		h := f.resumeHandle(n, s)
 		h.resumePages(s, files[s.Ino], first)
+		h.pages.Arrived(files[s.Ino].Arrival)
+		if h.pageUse().Maps {
+			h.resumeReservation(service, dbindex.Keeper(files[s.Ino].Reserved))
+		}
 		if len(s.Owners) > 0 {
 			h.resumeMember(service, saved.Members)
 		}

@@ -162,10 +162,14 @@ func TestOnlyStoresToTheSameBytesAreRefused(t *testing.T) {
 		wantAnswer(t, first("sync"), `"SS", <nil>`)
 		wantAnswer(t, second(""), `"SS"`)
 
-		fd := open(t, a, unix.O_RDWR|unix.O_CLOEXEC, 0)
-		m := mapShared(t, fd, unix.PROT_READ|unix.PROT_WRITE)
+		a, b = a+"-clash", b+"-clash"
+		write(t, a, "SS..")
+		first = child(t, storePath+"="+a)
+		first("")
+		m := mapShared(t, open(t, b, unix.O_RDWR|unix.O_CLOEXEC, 0), unix.PROT_READ|unix.PROT_WRITE)
+		first("")
 		storeText(t, m[2:], "A")
-		second("2 sync") // it may report the other's loss too
+		wantAnswer(t, first("2 sync"), `"SS", <nil>`)
 		if err := unix.Msync(m, unix.MS_SYNC); err == nil {
 			t.Error("msync succeeds for a store that was lost")
 		}
@@ -173,7 +177,7 @@ func TestOnlyStoresToTheSameBytesAreRefused(t *testing.T) {
 			t.Errorf("the next fault gives %q", got)
 		}
 		n.wantError(t, "stored to the same bytes")
-		if got := load(t, mapShared(t, open(t, b, unix.O_RDWR, 0), unix.PROT_READ)[:4]); got != "SSS." {
+		if got := load(t, mapShared(t, open(t, a, unix.O_RDWR, 0), unix.PROT_READ)[:4]); got != "SSS." {
 			t.Errorf("a mapping for reading has %q", got)
 		}
 	})
@@ -192,10 +196,11 @@ func TestATaskWhoseStoresAreRefusedIsEnded(t *testing.T) {
 	n := newRestartingNode(t)
 	task := n.runTask(t)
 	write(t, n.data+"/f", "..")
-	host, guest := child(t, storePath+"="+n.data+"/f"), child(t, storePath+"="+task.data+"/f")
+	host := child(t, storePath+"="+n.data+"/f")
 	host("")
+	guest := child(t, storePath+"="+task.data+"/f")
 	guest("0")
-	host("0 sync") // the same value, as after two increments
+	wantAnswer(t, host("0 sync"), "<nil>") // the same value, as after two increments
 	n.wantLost(t, task.guest.Attempt, true)
 }
 
@@ -359,25 +364,38 @@ func TestAStoreUndoesNoWriteAfterTheClaimWasLost(t *testing.T) {
 }
 
 // A program of the host may check nothing, and end before its next access.
-func TestATaskIsEndedIfItsStoresReplaceThoseOfTheHost(t *testing.T) {
+func TestAProgramOfTheHostIsKilledIfItsStoresClashWithThoseOfAnEarlierTask(t *testing.T) {
 	n := newRestartingNode(t)
 	task := n.runTask(t)
 	write(t, n.data+"/f", "..")
-	host, guest := child(t, storePath+"="+n.data+"/f"), child(t, storePath+"="+task.data+"/f")
+	guest := child(t, storePath+"="+task.data+"/f")
+	guest("")
+	n.restart(t, nil) // after which the host's connection comes first in the daemon's lists
+	host, killed := doomedChild(t, storePath+"="+n.data+"/f")
+	host("")
 	guest("")
 	host("0")
-	guest("0 sync")
-	n.wantLost(t, task.guest.Attempt, true)
+	wantAnswer(t, guest("0 sync"), `"..", <nil>`)
+	killed()
+	n.wantLost(t, task.guest.Attempt, false)
+	wantAnswer(t, guest("1 sync"), `"S.", <nil>`)
 }
 
-func TestOnlyThePageWithAClashIsRefused(t *testing.T) {
+// Stores that a newcomer has made with one that clashes may rest on that one.
+func TestNoStoreOfANewcomerCountsOnceOneHasClashed(t *testing.T) {
 	n, page := newSharingNode(t), os.Getpagesize()
 	write(t, n.data+"/f", strings.Repeat(".", page+1))
-	host, guest := child(t, storePath+"="+n.data+"/f"), child(t, storePath+"="+n.task+"/f")
-	guest("")
-	host(fmt.Sprint(0, 1, page))
-	guest("0 sync")
-	wantContent(t, n.other+"/f", "S"+strings.Repeat(".", page-1)+"S")
+	first := child(t, storePath+"="+n.data+"/f")
+	first("")
+	m := mapShared(t, open(t, n.task+"/f", unix.O_RDWR|unix.O_CLOEXEC, 0), unix.PROT_READ|unix.PROT_WRITE)
+	first("0") // it is still in the kernel when the newcomer's pages are written back
+	storeText(t, m, "NN")
+	storeText(t, m[page:], "N")
+	if err := unix.Msync(m, unix.MS_SYNC); err == nil {
+		t.Error("the newcomer's msync succeeds")
+	}
+	wantAnswer(t, first("sync"), `"S.", <nil>`)
+	wantContent(t, n.other+"/f", "S"+strings.Repeat(".", page))
 }
 
 func TestStoresReachTheNextHolderIfAnotherProcessUnlocks(t *testing.T) {

@@ -38,6 +38,9 @@ type savedFile struct {
 	// Of a file in the trash: see inodeQuotas.
 	Limits []uint64 `json:",omitempty"`
 	Base   int64    `json:",omitempty"`
+
+	Arrival  uint64 `json:",omitempty"` // see pagecache.Conn.Arrival
+	Reserved string `json:",omitempty"` // a dbindex.Keeper, if the connection has reserved the file
 }
 
 type savedHandle struct {
@@ -112,6 +115,7 @@ func textOf(err error) string {
 // nothing ends the write-back of their pages, which could outlast the stop.
 func (f *FS) PrepareRestart(ctx context.Context) {
 	f.restarting.Store(true)
+	f.handOverAllStores(ctx)
 	f.mu.Lock()
 	files := slices.Collect(maps.Values(f.inodes))
 	f.mu.Unlock()
@@ -200,6 +204,7 @@ func (n *inode) save(p *connPages, room *int) savedFile {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	s := savedFile{Ino: n.ino, Paged: p.Version(), Pages: pages, Nameless: n.nameless}
+	s.Arrival, s.Reserved = p.Arrival(), string(n.savedReservation(p.Key))
 	if q := n.quotas; q.limits != q.counted {
 		s.Limits, s.Base = dc.ConvertIDs[uint64](q.limits.Dirs()), q.base
 	}

@@ -240,7 +240,10 @@ func (f *FS) writebackStats(ctx context.Context) ([]synth.Pair, error) {
 // bufferWriter is the file.Writer of a node.
 type bufferWriter struct{ fs *FS }
 
-func (w bufferWriter) Publish(ctx context.Context) error { return w.fs.keepOrder(ctx, nil) }
+func (w bufferWriter) Publish(ctx context.Context) error {
+	w.fs.handOverAllStores(ctx)
+	return w.fs.keepOrder(ctx, nil)
+}
 
 // Claim includes file.ClaimBuffer for a file that may be mapped. Its pages have no twins, so they must be written back
 // before another node writes.

@@ -23,12 +23,14 @@ const (
 	completeAt = 127 // neither engine uses this byte
 
 	sqliteVersion    = 3007000
+	sqliteIsInitAt   = 12
 	sqliteChecksumAt = 40
 
 	lmdbMagic                       = 0xBEEFC0DE
 	slotsAt, slotBytes, slotPIDAt   = 128, 64, 8
 	metaMagicAt, metaPageBytesAt    = 16, 40
 	metaCommitAt                    = 144
+	metaVersionAt, metaVersion      = 20, 1
 	pidBits                         = 22 // PID_MAX_LIMIT
 	mutexKindAt, mutexShared        = 16, 0x80
 	mutexOptions, mutexOwnerThreads = 0x310, 0x3fffffff // robust and elision; FUTEX_TID_MASK
@@ -56,21 +58,37 @@ func (h *Header) SetComplete(complete bool) {
 	}
 }
 
+// An lmdbLayout has the offsets of the two mutexes, and of the number of the last commit.
+type lmdbLayout struct {
+	format                    uint32 // the whole of MDB_LOCK_FORMAT
+	readers, writer, commitAt int
+}
+
+// lmdbLayouts are those that are proved. A mutex has 40 bytes on amd64, and 48 on arm64.
+var lmdbLayouts = [...]lmdbLayout{
+	{0x00010001, 8, 64, 48}, // the releases 0.9
+	{0x00010001, 8, 128, 56},
+	{0x2c2f6002, 24, 64, 8}, // the branch mdb.master
+	{0x2cd82002, 24, 128, 8},
+}
+
 // layout gives the offsets of LMDB's mutexes and of the number of its last commit. mutexes is nil for any other layout.
 func (h *Header) layout() (mutexes []int, commitAt int) {
 	isMutex := func(at int) bool { return h.word(at+mutexKindAt)&^mutexOptions == mutexShared }
-	readers, writer, commitAt := 8, 64, 48
-	if !isMutex(writer) { // a mutex has 48 bytes on arm64, and 40 on amd64
-		writer, commitAt = 128, 56
+	for _, l := range lmdbLayouts {
+		if h.Is(LMDB) && h.word(4) == l.format && isMutex(l.readers) && isMutex(l.writer) {
+			return []int{l.readers, l.writer}, l.commitAt
+		}
 	}
-	version := h.word(4) & 0xfff
-	if version == 2 {
-		readers, commitAt = 24, 8
+	return nil, 0
+}
+
+// Foreign tells that a build of the engine has initialized the index in a layout that is not proved.
+func (h *Header) Foreign(e Engine) bool {
+	if e == SQLite {
+		return h[sqliteIsInitAt] == 1 && !h.Is(SQLite)
 	}
-	if !h.Is(LMDB) || version != 1 && version != 2 || !isMutex(readers) || !isMutex(writer) {
-		return nil, 0
-	}
-	return []int{readers, writer}, commitAt
+	return !h.Movable()
 }
 
 // Movable tells whether Held and Repair understand the index.
@@ -103,7 +121,13 @@ func (h *Header) Repair(lastCommit uint64, alive Mutexes) {
 
 // Meta parses a meta page of LMDB. The first is at offset 0, and gives the offset of the second.
 func (h *Header) Meta() (commit uint64, second int64, ok bool) {
-	return native.Uint64(h[metaCommitAt:]), int64(h.word(metaPageBytesAt)), h.word(metaMagicAt) == lmdbMagic
+	return native.Uint64(h[metaCommitAt:]), int64(h.word(metaPageBytesAt)), h.IsMeta()
+}
+
+// IsMeta tells whether a data file begins as in the layouts that are proved. Some builds differ from those in their
+// index too, but not in its format word: Node's package lmdb has a third mutex.
+func (h *Header) IsMeta() bool {
+	return h.word(metaMagicAt) == lmdbMagic && h.word(metaVersionAt) == metaVersion
 }
 
 // A Tag keeps the process ids of one connection apart from those of others. LMDB tells its readers by their ids, and

@@ -5,9 +5,9 @@ import (
 	"testing"
 )
 
-func lmdbHeader(version uint32, mutexes ...int) (h Header) {
+func lmdbHeader(format uint32, mutexes ...int) (h Header) {
 	native.PutUint32(h[:], lmdbMagic)
-	native.PutUint32(h[4:], 1<<16|version)
+	native.PutUint32(h[4:], format)
 	for _, at := range mutexes {
 		native.PutUint32(h[at+mutexKindAt:], 0x90)
 	}
@@ -16,11 +16,11 @@ func lmdbHeader(version uint32, mutexes ...int) (h Header) {
 
 func TestLayoutsOfLMDB(t *testing.T) {
 	for _, tt := range []struct {
-		version                 uint32
+		format                  uint32
 		readers, writer, commit int
-	}{{1, 8, 64, 48}, {1, 8, 128, 56}, {2, 24, 64, 8}, {2, 24, 128, 8}} {
+	}{{0x10001, 8, 64, 48}, {0x10001, 8, 128, 56}, {0x2c2f6002, 24, 64, 8}, {0x2cd82002, 24, 128, 8}} {
 		for _, mutex := range []int{tt.readers, tt.writer} {
-			h := lmdbHeader(tt.version, tt.readers, tt.writer)
+			h := lmdbHeader(tt.format, tt.readers, tt.writer)
 			want := h
 			if native.PutUint32(h[mutex:], 1<<30); !h.Movable() || h.Held() != 0 {
 				t.Errorf("%v: the mutex at %d counts as held by a dead thread", tt, mutex)
@@ -34,7 +34,9 @@ func TestLayoutsOfLMDB(t *testing.T) {
 			}
 		}
 	}
-	for _, h := range []Header{lmdbHeader(1), lmdbHeader(3, 8, 64)} {
+	for _, h := range []Header{
+		lmdbHeader(0x10001), lmdbHeader(0x10003, 8, 64), lmdbHeader(1, 8, 64), lmdbHeader(0x10002, 24, 64),
+	} {
 		if h.Movable() {
 			t.Errorf("%x counts as a known layout", h)
 		}
@@ -43,7 +45,7 @@ func TestLayoutsOfLMDB(t *testing.T) {
 
 func TestAHeldMutexComesBackFromAnotherConnection(t *testing.T) {
 	for _, tt := range []struct{ kind, awaited uint32 }{{0x90, 42 | mutexWaiters}, {0x80, 2}} {
-		h := lmdbHeader(1, 8, 64)
+		h := lmdbHeader(0x10001, 8, 64)
 		native.PutUint32(h[64+mutexKindAt:], tt.kind)
 		native.PutUint32(h[64:], tt.awaited)
 		want := h
@@ -58,11 +60,14 @@ func TestAHeldMutexComesBackFromAnotherConnection(t *testing.T) {
 }
 
 func FuzzIndex(f *testing.F) {
-	seed := lmdbHeader(1, 8, 64)
+	seed := lmdbHeader(0x10001, 8, 64)
 	f.Add(append(seed[:], "01234567pid\x00"...), uint32(5))
 	f.Fuzz(func(t *testing.T, pages []byte, number uint32) {
 		var h Header
 		copy(h[:], pages)
+		if KeeperOf(pages) != "" && (h.Is(LMDB) || h.Is(SQLite)) {
+			t.Errorf("%x is an index and %s", pages, KeeperOf(pages))
+		}
 		commit, _, _ := h.Meta()
 		if h.Repair(commit, 0); h.Held() != 0 {
 			t.Errorf("%x is locked after its repair", h)

@@ -21,14 +21,15 @@ type Conn[K comparable] struct {
 	reading   int  // handles that can read
 	inherited bool // one is from an earlier daemon, and no period has begun since
 
-	follows bool      // it has used pages, so a mapping may exist, and every change must reach it
-	changes uint64    // counts the changes of this node that did not go through its pages
-	has     State     // its pages and size lack nothing of this
-	fills   Fills     // counts the times that the kernel was given pages
-	emptied Fills     // of so many fills, no page is left
-	bare    Fills     // the last one whose pages got no twins
-	behind  Fills     // the last one before another connection wrote pages back
-	storers map[K]Use // the connections that have done so, with the bounds of those pages
+	follows bool         // it has used pages, so a mapping may exist, and every change must reach it
+	changes uint64       // counts the changes of this node that did not go through its pages
+	has     State        // its pages and size lack nothing of this
+	fills   Fills        // counts the times that the kernel was given pages
+	emptied Fills        // of so many fills, no page is left
+	bare    Fills        // the last one whose pages got no twins
+	behind  Fills        // the last one before another connection wrote pages back
+	storers map[K]storer // the connections that have done so
+	arrival uint64       // orders the connections by when they could first map the file for writing
 
 	races
 	growth

@@ -12,7 +12,10 @@
 //     Mappings and splice(2) use both without asking. Other readers get the size within a budget (sizes.go).
 //  2. A connection with cached handles hears of new attributes only after its old pages are gone (drop.go).
 //  3. A page that is written back undoes no write of somebody else: it has a twin, or was dropped before that write.
-//  4. Two connections must not store to the same bytes between their drops (stores.go).
+//  4. Two connections must not store to the same bytes between their drops. If they do, the one that came to the
+//     file later fails (stores.go).
+//  5. Stores that were made under a lock stay in the kernel after the unlock only while nobody else uses the file, and
+//     are never written back over the work of a later holder (postponed.go).
 //
 // All methods are safe for concurrent use and do not block. Lock order: the caller's locks, a File, package twins.
 package pagecache

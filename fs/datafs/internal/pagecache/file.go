@@ -15,7 +15,10 @@ type File[K comparable] struct {
 	shared  bool       // there is a writer that belongs to no connection of this node
 	remote  int        // drops under way that follow another node's change
 
+	arrivals uint64 // the highest Conn.arrival
+
 	sizes
+	postponed
 }
 
 // A Handle says how an open file description uses the pages.
@@ -42,6 +45,10 @@ func (f *File[K]) Open(key K, h Handle, store *twins.Store) *Conn[K] {
 	if h.Cached && c.cached == 0 {
 		c.grew = false
 		c.fills++
+	}
+	if h.Maps && c.maps == 0 {
+		f.arrivals++
+		c.arrival = f.arrivals
 	}
 	c.inherited = c.inherited || h.Inherited
 	c.countLocked(h, 1)

@@ -78,12 +78,39 @@ func TestPagesLackOtherConnectionsStoresUntilTheyAreDropped(t *testing.T) {
 	}
 	a.Stored(0, 4096)
 	late.Fill(firstPage)
-	if a.LacksStores(0) != nil || len(b.LacksStores(0)) != 1 || b.LacksStores(4096) != nil ||
-		late.LacksStores(0) != nil {
+	if lacks(a, 0) != nil || len(lacks(b, 0)) != 1 || lacks(b, 4096) != nil || lacks(late, 0) != nil {
 		t.Error("only another connection's earlier pages should lack the stores")
 	}
 	b.Dropped(b.BeginDrop())
-	if b.LacksStores(0) != nil {
+	if lacks(b, 0) != nil {
 		t.Error("that has outlived the pages")
+	}
+}
+
+func lacks(c *Conn[int], off int64) []int {
+	of, _ := c.LacksStores(off)
+	return of
+}
+
+func TestTheConnectionThatCouldMapTheFileFirstWinsAClash(t *testing.T) {
+	f, conns := openAll(Handle{Bypasses: true}, mapper)
+	reader, first := conns[0], conns[1]
+	second := f.Open(reader.Key, mapper, nil)
+	first.Fill(firstPage)
+	second.Fill(firstPage)
+	first.Stored(0, pageBytes)
+	second.Stored(0, pageBytes)
+	_, firstYields := first.LacksStores(0)
+	_, secondYields := second.LacksStores(0)
+	if firstYields || !secondYields || first.Earlier() != nil || len(second.Earlier()) != 1 {
+		t.Errorf("the first yields: %t; the second yields: %t", firstYields, secondYields)
+	}
+
+	_, resumed := openAll(mapper, mapper)
+	resumed[0].Arrived(second.Arrival())
+	resumed[1].Arrived(first.Arrival())
+	resumed[1].Fill(firstPage)
+	if len(resumed[0].Earlier()) != 1 {
+		t.Error("the order has not outlived a restart")
 	}
 }

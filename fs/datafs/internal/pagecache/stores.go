@@ -90,6 +90,33 @@ func (c *Conn[K]) MayHaveStores() bool {
 	return c.maps > 0 && c.hasPagesLocked()
 }
 
+// Arrival gives the connection's place in the order of those that may map the file, for the next daemon.
+func (c *Conn[K]) Arrival() uint64 {
+	c.file.mu.Lock()
+	defer c.file.mu.Unlock()
+	return c.arrival
+}
+
+// Arrived restores that place. 0 says that it is not known.
+func (c *Conn[K]) Arrived(place uint64) {
+	c.file.mu.Lock()
+	defer c.file.mu.Unlock()
+	if place != 0 {
+		c.arrival, c.file.arrivals = place, max(c.file.arrivals, place)
+	}
+}
+
+// Earlier gives those of WithStores that were there before the connection.
+func (c *Conn[K]) Earlier() []*Conn[K] {
+	return c.file.where(func(o *Conn[K]) bool { return o.arrival < c.arrival && o.maps > 0 && o.hasPagesLocked() })
+}
+
+// A storer is a connection that has written back pages within some bounds.
+type storer struct {
+	from, to int64
+	arrival  uint64
+}
+
 // Stored notes that the connection writes the pages of [from, to) back.
 func (c *Conn[K]) Stored(from, to int64) {
 	c.file.mu.Lock()
@@ -99,24 +126,26 @@ func (c *Conn[K]) Stored(from, to int64) {
 			continue
 		}
 		if other.behind <= other.emptied || other.storers == nil {
-			other.storers = map[K]Use{}
+			other.storers = map[K]storer{}
 		}
-		bounds := Use{From: from, To: to}
+		s := storer{from, to, c.arrival}
 		if was, ok := other.storers[c.Key]; ok {
-			bounds = Use{From: min(from, was.From), To: max(to, was.To)}
+			s.from, s.to = min(from, was.from), max(to, was.to)
 		}
-		other.behind, other.storers[c.Key] = other.fills, bounds
+		other.behind, other.storers[c.Key] = other.fills, s
 	}
 }
 
-// LacksStores gives the other connections whose stores the page at off may lack.
-func (c *Conn[K]) LacksStores(off int64) (of []K) {
+// LacksStores gives the other connections whose stores the page at off may lack. earlier tells that one of them was
+// there before this one, whose stores to the same bytes must then be refused. Otherwise the others fail.
+func (c *Conn[K]) LacksStores(off int64) (of []K, earlier bool) {
 	c.file.mu.Lock()
 	defer c.file.mu.Unlock()
-	for key, bounds := range c.storers {
-		if c.behind > c.emptied && bounds.From <= off && off < bounds.To {
+	for key, s := range c.storers {
+		if c.behind > c.emptied && s.from <= off && off < s.to {
 			of = append(of, key)
+			earlier = earlier || s.arrival < c.arrival
 		}
 	}
-	return of
+	return of, earlier
 }

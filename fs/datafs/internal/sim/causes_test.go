@@ -52,6 +52,9 @@ func (m *model) explains(earlier, c *call) bool {
 		if c.kind == writeBack && c.status != stale && m.clashes(earlier, c) {
 			return true
 		}
+		if c.status == fuse.EBUSY && earlier.kernel != c.kernel && m.winsClash(earlier, c.ended) {
+			return true
+		}
 		until := min(c.ended, m.published[earlier])
 		return m.disturbed(earlier.began, until) && slices.ContainsFunc(m.changes, func(rival *call) bool {
 			// A truncation that has failed may still take effect, at a time that its node does not know.
@@ -77,6 +80,14 @@ func (m *model) clashes(own, page *call) bool {
 		}
 	}
 	return raced && shared
+}
+
+// winsClash tells whether a store has been written back by some moment in spite of a clash. The node's other
+// connections, which have come to the file later, then fail.
+func (m *model) winsClash(own *call, by moment) bool {
+	return slices.ContainsFunc(m.calls, func(page *call) bool {
+		return page.kind == writeBack && page.began < by && !page.failed() && m.clashes(own, page)
+	})
 }
 
 // mayConflict tells whether another node's change can be a reason to drop c.

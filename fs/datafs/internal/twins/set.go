@@ -247,6 +247,18 @@ func (s *Set) Covers(off int64, p []byte) bool {
 	return true
 }
 
+// HasAny tells whether a page of [from, to) has a twin or a checksum. from is the start of a page.
+func (s *Set) HasAny(from, to int64) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for page := from; page < to; page += pageBytes {
+		if s.pages[page] != nil || s.sums.get(page) != 0 {
+			return true
+		}
+	}
+	return false
+}
+
 // Clash tells whether a byte that was stored to the pages p has changed in present too; see Merge. Equal values count,
 // since two increments of a counter give those.
 func (s *Set) Clash(present []byte, off int64, p []byte) bool {
