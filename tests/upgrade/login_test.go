@@ -105,7 +105,8 @@ func (u *user) verify() {
 	u.goesOn()
 }
 
-// keepsItsRules starts the gateways again, which ends the sessions. Only an administrator's flag brings workspaces.
+// keepsItsRules starts the gateways again, which ends the sessions. The release's workspaces stay on. A cluster that
+// has served SSH under 0.14 has no file of rules, and there only an administrator's flag brings workspaces.
 func (u *user) keepsItsRules() {
 	u.t.Helper()
 	u.shell(`dcctl() { $node/dcctl --dir $node/dir --mount $node/dc "$@"; }
@@ -118,6 +119,10 @@ func (u *user) keepsItsRules() {
 				-o UserKnownHostsFile=known_hosts -p ${at##*:} ada@${at%:*} "$@"
 		}
 		cp key own-key; dcctl login ada --key own-key; start
+		ada 'setsid -f tail -f /dev/null > /dev/null 2>&1'; ada pgrep -x tail
+		grep 'home on' $node/dc/jobs/.dc/ctl
+
+		rm $node/dc/data/.dc-ssh/rules.json; echo home off > $node/dc/jobs/.dc/ctl; start
 		ada 'setsid -f sleep 1000 > /dev/null 2>&1' 2>&1 | grep 'warning: 1 process'
 		ada -W localhost:1 2>&1 | grep -e --forward
 		test $(grep -c 'home on' $node/dc/jobs/.dc/ctl) = 0
