@@ -32,6 +32,9 @@ func (h *handle) awaitTurn(cancel <-chan struct{}, in *fuse.ReadIn) fuse.Status 
 			break
 		}
 		if f.restarting.Load() { // the next daemon serves the request again
+			if !m.staysWithoutTurn() {
+				continue
+			}
 			ctx, stop := f.door.Context(cancel, &in.InHeader, 0)
 			<-ctx.Done()
 			stop()
@@ -58,6 +61,18 @@ func (h *handle) awaitTurn(cancel <-chan struct{}, in *fuse.ReadIn) fuse.Status 
 		}
 	}
 	return fuse.OK
+}
+
+// staysWithoutTurn comes before a fault is left to the next daemon, and keeps its page locked. A turn that is just
+// beginning would allow drops, which would wait for that page and so keep this daemon from ending.
+func (m *member) staysWithoutTurn() bool {
+	select {
+	case m.step <- struct{}{}:
+		defer func() { <-m.step }()
+		return m.lacksTurn()
+	case <-time.After(turns.LeastTurn):
+		return false
+	}
 }
 
 // admit tells whether the kernel may have pages now.
@@ -107,6 +122,9 @@ func (m *member) beginTurn(ctx context.Context) error {
 func (m *member) takeTurn(ctx context.Context) error {
 	if err := m.life.Err(); err != nil || !m.lacksTurn() {
 		return err
+	}
+	if m.view.restarting.Load() {
+		return dc.Errorf(dc.Unavailable, "mmap", m.name, "the node's daemon is restarting")
 	}
 	if err := m.lockTurn(ctx); err != nil {
 		return err

@@ -34,6 +34,13 @@ func TestRandomCallsUnderFaults(t *testing.T) { search(t, gateSeeds, run) }
 
 func TestDatabasesUnderFaults(t *testing.T) { search(t, databaseSeeds, runDatabase) }
 
+// In these runs one fault is left to the next daemon while another begins the turn.
+func TestARestartEndsAlthoughAFaultWaitsForTheNextDaemon(t *testing.T) {
+	for _, seed := range []uint64{3943694191, 4067329658, 1322215157} {
+		synctest.Test(t, func(t *testing.T) { runDatabase(t, seed) })
+	}
+}
+
 // search runs the first seeds, or those that the environment asks for.
 func search(t *testing.T, seeds uint64, run func(*testing.T, uint64)) {
 	failures, failFast := 0, flag.Lookup("test.failfast").Value.String() == "true"
