@@ -197,6 +197,7 @@ func (f *FS) revive(ctx context.Context, in *fuse.InHeader, ino file.Ino, fh uin
 	}
 	if h.writable {
 		h.inode.collectStores(ctx, h.pages)
+		f.blocks.background(func(context.Context) { h.reserveInherited() })
 	}
 	return h, nil
 }

@@ -70,7 +70,7 @@ func (f *FS) PrepareUnmount() {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), dc.OpTimeout/2)
 	defer cancel()
-	f.handOverAllStores(ctx)
+	f.recallAllStores(ctx)
 	f.losses.eachUnmapped(func(_ marks.Slot, m *mappableFile) { m.unmapped = true })
 }
 

@@ -25,6 +25,7 @@ func (h *handle) writeBack(ctx context.Context, off int64, data []byte) error {
 	}
 	h.awaitEarlier(ctx, pagesAround(off, data))
 	var conflict error // of some page; the others are written
+	stored := p.Twins.Stores(off, data)
 	at := placement{off: off, applied: true, attempt: writes.Attempt{Reads: pagesAround(off, data), Pages: true}}
 	err := n.writeFrom(ctx, who, h, at, func() (merged []byte, err error) {
 		if err := h.checkPostponed(ctx); err != nil {
@@ -37,14 +38,14 @@ func (h *handle) writeBack(ctx context.Context, off int64, data []byte) error {
 		}
 		merged, conflict, err = h.mergePages(ctx, off, data)
 		if err == nil {
-			p.Stored(off, off+int64(len(data)))
+			p.Stored(stored)
 		}
 		return merged, err
 	})
 	if err != nil {
 		return err
 	}
-	p.Stored(off, off+int64(len(data))) // again, for the pages that were read meanwhile
+	p.Stored(stored) // again, for the pages that were read meanwhile
 	p.Twins.Wrote(off, data, true, p.NeedsTwins())
 	h.awaitEarlier(ctx, pagesAround(off, data)) // again, so that a task fails before it can succeed
 	n.catchUpLater(n.pages.Outdated(p)...)

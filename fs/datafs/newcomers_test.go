@@ -133,6 +133,43 @@ func TestAReservationOutlivesARestartAndAnOutage(t *testing.T) {
 	n.wantLost(t, task.guest.Attempt, false)
 }
 
+func TestAnIdleProgramGetsItsReservationBackAfterACrash(t *testing.T) {
+	n := newRestartingNode(t, datatest.ShortLocks())
+	write(t, n.data+"/f", berkeleyRegion)
+	first := child(t, storePath+"="+n.data+"/f")
+	first("100 sync")
+	n.crash(t, nil)
+	eventually(t, func() error {
+		if n.service.HeldLocks(inodeOf(t, n.other+"/f")) == nil {
+			return errors.New("the reservation is not back")
+		}
+		return nil
+	})
+	if !accessFails(t, n.other+"/f") {
+		t.Error("a newcomer has mapped the region")
+	}
+	wantAnswer(t, first("102 sync"), "<nil>")
+}
+
+func TestAClashSparesAThirdConnectionThatStoresToOtherBytes(t *testing.T) {
+	n := newSharingNode(t)
+	write(t, n.data+"/f", "....")
+	first := child(t, storePath+"="+n.data+"/f")
+	first("")
+	bystander := child(t, storePath+"="+n.task+"/f")
+	bystander("")
+	m := mapShared(t, open(t, n.holder+"/f", unix.O_RDWR|unix.O_CLOEXEC, 0), unix.PROT_READ|unix.PROT_WRITE)
+	first("0")
+	bystander("3")
+	storeText(t, m, "N")
+	if err := unix.Msync(m, unix.MS_SYNC); err == nil {
+		t.Error("the newcomer's msync succeeds")
+	}
+	wantAnswer(t, bystander("sync"), "<nil>")
+	wantAnswer(t, first("sync"), "<nil>")
+	wantContent(t, n.other+"/f", "S..S")
+}
+
 func TestTDBIsRefusedItsFirstLockOnlyIfItHasMutexes(t *testing.T) {
 	n := newSharingNode(t)
 	lockAndUnlock := func(path string) error {

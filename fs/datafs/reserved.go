@@ -121,16 +121,45 @@ func (h *handle) admitMapping(cancel <-chan struct{}, in *fuse.ReadIn) fuse.Stat
 
 // admitLock follows the grant of l. tdb locks its first byte before it reads the file, and reports a failure of that.
 func (h *handle) admitLock(ctx context.Context, l file.Lock) error {
-	n := h.inode
-	if !l.Flock && l.End == 0 && h.pageUse().Maps && n.keeper.Load() == nil && !h.peeked.Swap(true) {
-		var start [dbindex.KeeperBytes]byte
-		got, _ := n.read(ctx, 0, start[:]) // the program's own read reports what is wrong
-		h.recognize(0, start[:got])
+	if !l.Flock && l.End == 0 {
+		h.peek(ctx)
 	}
 	if !h.needsReservation() {
 		return nil
 	}
 	return h.awaitReservation(ctx, "lock")
+}
+
+// peek is recognize for bytes that the program has not asked for. It reads them once for each handle.
+func (h *handle) peek(ctx context.Context) {
+	if !h.pageUse().Maps || h.inode.keeper.Load() != nil || h.peeked.Swap(true) {
+		return
+	}
+	var start [dbindex.KeeperBytes]byte
+	got, _ := h.inode.read(ctx, 0, start[:]) // the program's own read reports what is wrong
+	h.recognize(0, start[:got])
+}
+
+// reserveInherited is for a handle of a daemon that has crashed, or that made no reservations. Its program may be idle,
+// and would be taken for the newcomer at its next fault. The lock of a crashed daemon has to expire first.
+func (h *handle) reserveInherited() {
+	f := h.view
+	try := func(ctx context.Context) error {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		defer context.AfterFunc(f.life, cancel)()
+		h.peek(ctx)
+		if !h.needsReservation() {
+			return nil
+		}
+		defer h.leaveReservation(ctx) // the handle may have been released meanwhile
+		return h.reserve(ctx)
+	}
+	for h.pageUse().Maps && f.handle(h.number) == h && !f.restarting.Load() {
+		if dc.KindOf(h.asOpener(try)) != dc.Unavailable || !retry.Sleep(f.life, reclaimLook) {
+			return
+		}
+	}
 }
 
 func (h *handle) refuseReserved(op string) error {

@@ -77,9 +77,12 @@ func (f *FS) Resume(state json.RawMessage, done func()) {
 		return
 	}
 	f.done.Go(func() {
-		defer done()
 		f.awaitTasks()
 		f.loadAll(handles)
+		done()
+		for _, h := range handles {
+			h.reserveInherited()
+		}
 	})
 }
 
@@ -138,6 +141,9 @@ func (n *inode) resume(s savedFile) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.nameless = n.nameless || s.Nameless
+	if s.Postponed != 0 {
+		n.pages.InheritPostponed(s.Postponed)
+	}
 	if n.last.Version == 0 {
 		n.content = nil
 		n.unloaded.Store(true)

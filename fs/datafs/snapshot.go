@@ -22,7 +22,7 @@ type Snapshotter interface {
 
 // publishDirty publishes what has been written on this node, so that a snapshot or a clone has it.
 func (f *FS) publishDirty(ctx context.Context) error {
-	f.handOverAllStores(ctx)
+	f.recallAllStores(ctx)
 	f.mu.Lock()
 	open := slices.Collect(maps.Values(f.inodes))
 	f.mu.Unlock()

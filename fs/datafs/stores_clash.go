@@ -27,7 +27,7 @@ const procTick = 10 * time.Millisecond
 func (h *handle) awaitEarlier(ctx context.Context, pages file.Range) {
 	n := h.inode
 	earlier := slices.DeleteFunc(h.pages.Earlier(), func(p *connPages) bool {
-		return !p.Twins.HasAny(pages.From, pages.To)
+		return p.MayHoldPage() || !p.Twins.HasAny(pages.From, pages.To) // a write that holds one may wait for the caller
 	})
 	n.awaitEach(ctx, h.pages, earlier, n.dropPages)
 }
@@ -35,19 +35,19 @@ func (h *handle) awaitEarlier(ctx context.Context, pages file.Range) {
 // settleClashes compares pages that are written back at off with the file's present bytes. It returns an error if
 // they must not count. Otherwise they replace what later connections have stored there, and those fail.
 func (h *handle) settleClashes(present []byte, off int64, data []byte) error {
-	p := h.pages
 	var losers []*FS
-	for at := 0; at < len(present); at += os.Getpagesize() {
-		page, end := off+int64(at), min(at+os.Getpagesize(), len(present))
-		others, earlier := p.LacksStores(page)
-		if others == nil || !p.Twins.Clash(present[at:], page, data[at:end]) {
+	for _, s := range h.pages.LacksStores(off, off+int64(len(present))) {
+		from, to := s.From-off, s.To-off
+		if !h.pages.Twins.Clash(present[from:to], s.From, data[from:to]) {
 			continue
 		}
-		if earlier {
+		if s.Earlier {
 			h.view.failMappers(h.inode)
 			return h.clashError()
 		}
-		losers = append(losers, slices.DeleteFunc(others, func(f *FS) bool { return slices.Contains(losers, f) })...)
+		if !slices.Contains(losers, s.By) {
+			losers = append(losers, s.By)
+		}
 	}
 	for _, loser := range losers {
 		loser.failMappers(h.inode)

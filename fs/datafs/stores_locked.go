@@ -70,8 +70,11 @@ func (h *handle) postponeStores(ctx context.Context) bool {
 // The refresh does not insist on that, and a new leader may not know of them yet.
 func (n *inode) claimLocks(ctx context.Context) error {
 	modes, _, ok := n.claimed()
-	if !ok || modes&(file.ClaimLocks|file.ClaimBuffer) != 0 || n.attr().Size == 0 ||
-		n.fs.cfg.Formats.Check(dc.Format016) != nil {
+	if !ok || modes&file.ClaimLocks != 0 || n.attr().Size == 0 || n.fs.cfg.Formats.Check(dc.Format016) != nil {
+		return nil
+	}
+	// A writer has recalled such stores already. If they could not be published, it has got no lease.
+	if _, left := n.fs.cfg.Service.Leased(n.ino); modes&file.ClaimBuffer != 0 && left > 0 {
 		return nil
 	}
 	if err := n.fs.claims.Claim(ctx, n.ino, file.ClaimLocks, false); err != nil {
@@ -84,8 +87,7 @@ func (n *inode) claimLocks(ctx context.Context) error {
 func (n *inode) recallStores(ctx context.Context) {
 	n.pages.Contended(time.Now())
 	if err := n.handOverStores(ctx); err != nil {
-		n.fs.cfg.Log.Warn("stores to a mapping could not be published for another node",
-			"inode", uint64(n.ino), "err", err)
+		n.fs.cfg.Log.Warn("stores to a mapping could not be published yet", "inode", uint64(n.ino), "err", err)
 	}
 	n.pages.Contended(time.Now())
 }
@@ -108,13 +110,15 @@ func (n *inode) handOverStores(ctx context.Context) (err error) {
 	return err
 }
 
-// handOverAllStores is handOverStores for all open files. A failure shows when they are published.
-func (f *FS) handOverAllStores(ctx context.Context) {
+// recallAllStores is recallStores for all files that have some.
+func (f *FS) recallAllStores(ctx context.Context) {
 	f.mu.Lock()
 	open := slices.Collect(maps.Values(f.inodes))
 	f.mu.Unlock()
 	for _, n := range open {
-		_ = n.handOverStores(ctx)
+		if n.pages.Postponed() != 0 {
+			n.recallStores(ctx)
+		}
 	}
 }
 

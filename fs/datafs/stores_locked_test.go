@@ -129,6 +129,16 @@ func TestPostponedStoresReachTheNextHolder(t *testing.T) {
 	}
 }
 
+func TestTheNextHolderWaitsForStoresThatCannotBePublishedYet(t *testing.T) {
+	n := newRestartingNode(t, datatest.Leases(2*time.Second))
+	write(t, n.data+"/f", "\x00")
+	count := postponing(t, n.service, n.data+"/f", countIn(t, n.data+"/f"))
+	n.full.Store(true)
+	defer time.AfterFunc(4*time.Second, func() { n.full.Store(false) }).Stop()
+	wantAnswer(t, countIn(t, n.other+"/f")("1"), fmt.Sprint(count+1))
+	n.full.Store(false)
+}
+
 func TestPostponedStoresOfANodeThatWasCutOffUndoNothing(t *testing.T) {
 	n, page := newRestartingNode(t, datatest.LongLeases()), os.Getpagesize()
 	task := n.runTask(t)

@@ -39,8 +39,9 @@ type savedFile struct {
 	Limits []uint64 `json:",omitempty"`
 	Base   int64    `json:",omitempty"`
 
-	Arrival  uint64 `json:",omitempty"` // see pagecache.Conn.Arrival
-	Reserved string `json:",omitempty"` // a dbindex.Keeper, if the connection has reserved the file
+	Arrival   uint64 `json:",omitempty"` // see pagecache.Conn.Arrival
+	Reserved  string `json:",omitempty"` // a dbindex.Keeper, if the connection has reserved the file
+	Postponed uint64 `json:",omitempty"` // the file's version, if unlocks have left stores in the kernel
 }
 
 type savedHandle struct {
@@ -115,7 +116,7 @@ func textOf(err error) string {
 // nothing ends the write-back of their pages, which could outlast the stop.
 func (f *FS) PrepareRestart(ctx context.Context) {
 	f.restarting.Store(true)
-	f.handOverAllStores(ctx)
+	f.recallAllStores(ctx)
 	f.mu.Lock()
 	files := slices.Collect(maps.Values(f.inodes))
 	f.mu.Unlock()
@@ -205,6 +206,9 @@ func (n *inode) save(p *connPages, room *int) savedFile {
 	defer n.mu.Unlock()
 	s := savedFile{Ino: n.ino, Paged: p.Version(), Pages: pages, Nameless: n.nameless}
 	s.Arrival, s.Reserved = p.Arrival(), string(n.savedReservation(p.Key))
+	if n.pages.Postponed() != 0 {
+		s.Postponed = n.last.Version
+	}
 	if q := n.quotas; q.limits != q.counted {
 		s.Limits, s.Base = dc.ConvertIDs[uint64](q.limits.Dirs()), q.base
 	}

@@ -241,8 +241,9 @@ func (f *FS) writebackStats(ctx context.Context) ([]synth.Pair, error) {
 type bufferWriter struct{ fs *FS }
 
 func (w bufferWriter) Publish(ctx context.Context) error {
-	w.fs.handOverAllStores(ctx)
-	return w.fs.keepOrder(ctx, nil)
+	err := w.fs.keepOrder(ctx, nil)
+	w.fs.recallAllStores(ctx)
+	return err
 }
 
 // Claim includes file.ClaimBuffer for a file that may be mapped. Its pages have no twins, so they must be written back

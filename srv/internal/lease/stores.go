@@ -76,7 +76,7 @@ func (c *Conn) ClaimLocks(ctx context.Context, node dc.NodeID, ino file.Ino) (se
 // published, as on a full cluster, and gets no lease.
 func (t *Table) BeforeRead(ctx context.Context, node dc.NodeID, ino file.Ino) {
 	t.mu.Lock()
-	postponed := t.othersLocked(node, ino)&file.ClaimStores != 0
+	postponed := t.othersLocked(node, ino)&file.ClaimStores != 0 && !t.followsChangeLocked(node, ino)
 	t.mu.Unlock()
 	if !postponed {
 		return
@@ -84,6 +84,22 @@ func (t *Table) BeforeRead(ctx context.Context, node dc.NodeID, ino file.Ino) {
 	ctx, cancel := context.WithTimeout(ctx, t.ttl)
 	defer cancel()
 	_ = t.recall(ctx, node, ino, file.ClaimStores) // the read finds out if the term has ended
+}
+
+// followsChangeLocked tells that a change waits for a node to read the file again. That change may be the very commit
+// for which a recall of the stores would wait.
+func (t *Table) followsChangeLocked(node dc.NodeID, ino file.Ino) bool {
+	for _, h := range t.holdersLocked(ino) {
+		if h.conn.claims.node != node {
+			continue
+		}
+		for _, w := range h.conn.claims.awaiting {
+			if w.recall.Ino == ino && w.recall.Modes == file.ClaimCache {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // lacksStoresLocked tells whether another connection has file.ClaimStores.

@@ -87,3 +87,15 @@ func TestALockAtANewLeaderWaitsForTheStoresThatItsPredecessorKnewOf(t *testing.T
 		c.want(again, nil)
 	})
 }
+
+func TestANodeThatFollowsTheCommitOfStoresDoesNotWaitForIt(t *testing.T) {
+	withClaimants(t, func(c claimants) {
+		c.pass(1, 2)
+		c.want(c.ask(1, c.conns[1].ClaimStores), nil)
+		c.want(c.claim(2, file.ClaimCache, false), nil)
+		go c.table.AfterChange(c.Context(), 1, claimed)
+		cache := c.recall(2)
+		c.want(c.read(2), nil)
+		c.conns[2].Release(cache)
+	})
+}

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"missingos/fs/datafs/internal/twins"
+	"missingos/srv/dc/file"
 )
 
 var (
@@ -76,7 +77,7 @@ func TestPagesLackOtherConnectionsStoresUntilTheyAreDropped(t *testing.T) {
 	if !a.MayHaveStores() || late.MayHaveStores() || reader.MayHaveStores() {
 		t.Error("stores should need pages, and a handle that can map them")
 	}
-	a.Stored(0, 4096)
+	a.Stored([]file.Range{{To: 4096}})
 	late.Fill(firstPage)
 	if lacks(a, 0) != nil || len(lacks(b, 0)) != 1 || lacks(b, 4096) != nil || lacks(late, 0) != nil {
 		t.Error("only another connection's earlier pages should lack the stores")
@@ -87,9 +88,22 @@ func TestPagesLackOtherConnectionsStoresUntilTheyAreDropped(t *testing.T) {
 	}
 }
 
-func lacks(c *Conn[int], off int64) []int {
-	of, _ := c.LacksStores(off)
-	return of
+func lacks(c *Conn[int], off int64) []Stores[int] { return c.LacksStores(off, off+4096) }
+
+func TestOnlyTheBytesThatAConnectionHasStoredCountAgainstIt(t *testing.T) {
+	_, conns := openAll(mapper, mapper)
+	a, b := conns[0], conns[1]
+	a.Fill(firstPage)
+	b.Stored([]file.Range{{From: 0, To: 8}, {From: 100, To: 108}})
+	if a.LacksStores(8, 100) != nil || len(a.LacksStores(7, 101)) != 2 {
+		t.Errorf("it lacks %v", a.LacksStores(0, 4096))
+	}
+	for i := range int64(2 * maxStoredRanges) {
+		b.Stored([]file.Range{{From: 200 + 2*i, To: 201 + 2*i}})
+	}
+	if all := a.LacksStores(0, 1<<20); len(all) > maxStoredRanges || a.LacksStores(0, 1) == nil {
+		t.Errorf("it keeps %d ranges, or has forgotten the first", len(all))
+	}
 }
 
 func TestTheConnectionThatCouldMapTheFileFirstWinsAClash(t *testing.T) {
@@ -98,10 +112,9 @@ func TestTheConnectionThatCouldMapTheFileFirstWinsAClash(t *testing.T) {
 	second := f.Open(reader.Key, mapper, nil)
 	first.Fill(firstPage)
 	second.Fill(firstPage)
-	first.Stored(0, pageBytes)
-	second.Stored(0, pageBytes)
-	_, firstYields := first.LacksStores(0)
-	_, secondYields := second.LacksStores(0)
+	first.Stored([]file.Range{{To: 1}})
+	second.Stored([]file.Range{{To: 1}})
+	firstYields, secondYields := lacks(first, 0)[0].Earlier, lacks(second, 0)[0].Earlier
 	if firstYields || !secondYields || first.Earlier() != nil || len(second.Earlier()) != 1 {
 		t.Errorf("the first yields: %t; the second yields: %t", firstYields, secondYields)
 	}

@@ -1,6 +1,9 @@
 package pagecache
 
-import "time"
+import (
+	"math"
+	"time"
+)
 
 // postponePause is for how long each unlock publishes after another node has used the file.
 const postponePause = time.Second
@@ -9,6 +12,7 @@ const postponePause = time.Second
 // is postponed until somebody does (docs/design/mount.md#stores-under-a-lock).
 type postponed struct {
 	grant     uint64 // of the node's claim to buffer, at the first postponed unlock; 0 if there is none
+	asOf      uint64 // the file's version at the last one
 	handing   int    // hand-overs under way
 	notBefore time.Time
 }
@@ -34,7 +38,7 @@ func (c *Conn[K]) Postpone(now time.Time, grant uint64) bool {
 	if !c.mayPostponeLocked(now) || grant == 0 || f.grant != 0 && f.grant != grant {
 		return false
 	}
-	f.grant = grant
+	f.grant, f.asOf = grant, f.version
 	return true
 }
 
@@ -43,6 +47,14 @@ func (f *File[K]) Postponed() (grant uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.grant
+}
+
+// InheritPostponed notes stores that an earlier daemon could not hand over, and the last version that it knew. No grant
+// of this daemon covers them.
+func (f *File[K]) InheritPostponed(version uint64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.grant, f.asOf = math.MaxUint64, version
 }
 
 // Contended notes that another node uses the file.
@@ -80,5 +92,5 @@ func (c *Conn[K]) Overrun(grant uint64) bool {
 	f := c.file
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.grant != 0 && f.grant != grant && c.has.version < f.version
+	return f.grant != 0 && f.grant != grant && max(c.has.version, f.asOf) < f.version
 }

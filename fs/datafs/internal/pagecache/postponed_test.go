@@ -37,7 +37,12 @@ func TestPostponedStoresAreOverrunOnlyByAChangeAfterTheirClaimWasLost(t *testing
 	if c.Overrun(8) {
 		t.Error("they are overrun although the file is the same")
 	}
-	f.Saw(2)
+	f.Saw(2) // the node's own clone, which the kernel has applied
+	c.Postpone(time.Time{}, 7)
+	if c.Overrun(8) {
+		t.Error("they are overrun by a change that came before them")
+	}
+	f.Saw(3)
 	if c.Overrun(7) || !c.Overrun(0) || !c.Overrun(8) {
 		t.Error("they should be overrun only without their grant")
 	}

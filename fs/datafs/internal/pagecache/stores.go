@@ -1,6 +1,10 @@
 package pagecache
 
-import "slices"
+import (
+	"slices"
+
+	"missingos/srv/dc/file"
+)
 
 // The kernel reports neither a mapping nor a store. All that is known is that a connection has the file open for
 // reading and writing, and has pages.
@@ -111,14 +115,34 @@ func (c *Conn[K]) Earlier() []*Conn[K] {
 	return c.file.where(func(o *Conn[K]) bool { return o.arrival < c.arrival && o.maps > 0 && o.hasPagesLocked() })
 }
 
-// A storer is a connection that has written back pages within some bounds.
+// maxStoredRanges is how many ranges of one storer a connection keeps apart. More are joined into one, so that a clash
+// within that may be blamed on the wrong connection.
+const maxStoredRanges = 1024
+
+// A storer is a connection that has written back stores to some bytes.
 type storer struct {
-	from, to int64
-	arrival  uint64
+	ranges  []file.Range
+	arrival uint64
 }
 
-// Stored notes that the connection writes the pages of [from, to) back.
-func (c *Conn[K]) Stored(from, to int64) {
+func (s *storer) add(r file.Range) {
+	if len(s.ranges) == maxStoredRanges {
+		for _, was := range s.ranges {
+			r = file.Range{From: min(r.From, was.From), To: max(r.To, was.To)}
+		}
+		s.ranges = s.ranges[:0]
+	}
+	for i, was := range slices.Backward(s.ranges) {
+		if r.From <= was.To && was.From <= r.To {
+			s.ranges[i] = file.Range{From: min(r.From, was.From), To: max(r.To, was.To)}
+			return
+		}
+	}
+	s.ranges = append(s.ranges, r)
+}
+
+// Stored notes that the connection writes back stores within some ranges.
+func (c *Conn[K]) Stored(ranges []file.Range) {
 	c.file.mu.Lock()
 	defer c.file.mu.Unlock()
 	for _, other := range c.file.conns {
@@ -128,24 +152,38 @@ func (c *Conn[K]) Stored(from, to int64) {
 		if other.behind <= other.emptied || other.storers == nil {
 			other.storers = map[K]storer{}
 		}
-		s := storer{from, to, c.arrival}
-		if was, ok := other.storers[c.Key]; ok {
-			s.from, s.to = min(from, was.from), max(to, was.to)
+		s := other.storers[c.Key]
+		s.arrival = c.arrival
+		for _, r := range ranges {
+			s.add(r)
 		}
 		other.behind, other.storers[c.Key] = other.fills, s
 	}
 }
 
-// LacksStores gives the other connections whose stores the page at off may lack. earlier tells that one of them was
-// there before this one, whose stores to the same bytes must then be refused. Otherwise the others fail.
-func (c *Conn[K]) LacksStores(off int64) (of []K, earlier bool) {
+// Stores are some bytes among which another connection has stored.
+type Stores[K comparable] struct {
+	file.Range
+	By K
+	// Earlier says that it was there before this one, whose stores to the same bytes must then be refused. Otherwise
+	// it fails itself.
+	Earlier bool
+}
+
+// LacksStores gives those within [from, to) that the connection's pages may lack.
+func (c *Conn[K]) LacksStores(from, to int64) (lacking []Stores[K]) {
 	c.file.mu.Lock()
 	defer c.file.mu.Unlock()
+	if c.behind <= c.emptied {
+		return nil
+	}
 	for key, s := range c.storers {
-		if c.behind > c.emptied && s.from <= off && off < s.to {
-			of = append(of, key)
-			earlier = earlier || s.arrival < c.arrival
+		for _, r := range s.ranges {
+			common := file.Range{From: max(r.From, from), To: min(r.To, to)}
+			if common.From < common.To {
+				lacking = append(lacking, Stores[K]{common, key, s.arrival < c.arrival})
+			}
 		}
 	}
-	return of, earlier
+	return lacking
 }

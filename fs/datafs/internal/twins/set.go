@@ -247,6 +247,29 @@ func (s *Set) Covers(off int64, p []byte) bool {
 	return true
 }
 
+// Stores gives the bounds of the bytes that were stored to each of the pages p, which lie at off. Without a twin, any
+// may have been.
+func (s *Set) Stores(off int64, p []byte) (bounds []file.Range) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for page, part := range pagesOf(off, p) {
+		from, to := 0, len(part.data)
+		if tw := s.pages[page]; tw != nil {
+			was := tw.data[part.off-page:]
+			for from < to && part.data[from] == was[from] {
+				from++
+			}
+			for from < to && part.data[to-1] == was[to-1] {
+				to--
+			}
+		}
+		if from < to {
+			bounds = append(bounds, file.Range{From: part.off + int64(from), To: part.off + int64(to)})
+		}
+	}
+	return bounds
+}
+
 // HasAny tells whether a page of [from, to) has a twin or a checksum. from is the start of a page.
 func (s *Set) HasAny(from, to int64) bool {
 	s.mu.Lock()
