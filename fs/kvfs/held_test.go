@@ -47,6 +47,13 @@ def worker(start): # another process, which calls start once, and its result for
     theirs.close(); ours.recv()
     return lambda: ours.send(True) or ours.recv()
 def server(): fd = os.open(row, os.O_RDONLY); serve(fd); return lambda: serve(fd)
+def attempt(fd):
+    try: return serve(fd)
+    except OSError as e: return e.errno
+def careful_server(serves=True):
+    fd = os.open(row, os.O_RDONLY); serves and serve(fd)
+    return lambda: attempt(fd)
+def one_inode(): import ctypes; assert ctypes.CDLL(None).prctl(38, 1, 0, 0, 0) == 0  # PR_SET_NO_NEW_PRIVS
 `
 
 func TestADescriptorThatIsHeldOpenServesTheNewValueAfterAStat(t *testing.T) {
@@ -82,11 +89,48 @@ for versions in 2, 3, 10, 1:
 		"an-open-ends-no-copy": {needsRoot: true, script: `
 old = os.urandom(400000); put(row, old); fd = os.open(row, os.O_RDONLY); start = send(fd, 5000)
 put(writers[1], b'new'); same(in_thread(lambda: open(row, 'rb').read()), b'new'); same(start + cat(fd), old)`},
-		"a-copy-that-is-ended-fails": {script: `
-put(row, os.urandom(900000)); look = worker(lambda: (fd := os.open(row, os.O_RDONLY)) and (lambda: os.stat(row)))
-fd = os.open(row, os.O_RDONLY); send(fd, 5000); put(writers[1], os.urandom(900000)); look()
-try: assert not cat(fd)
-except AssertionError as e: assert e.args[0].errno == errno.ESTALE`},
+		"a-stat-ends-no-copy": {script: `
+old = os.urandom(900000); put(row, old)
+look = worker(lambda: (fd := os.open(row, os.O_RDONLY)) and (lambda: os.stat(row)))
+fd = os.open(row, os.O_RDONLY); start = send(fd, 5000); put(writers[1], os.urandom(900000)); look()
+same(start + cat(fd), old)`},
+		"beside-a-slow-copy": {script: `
+for size in 10, 400000, 600000:
+    for holder_first in True, False:
+        old, new = os.urandom(400000), os.urandom(size); path = row + str(size) + str(holder_first); put(path, old)
+        def holder(): fd = os.open(path, os.O_RDONLY); serve(fd, path); return lambda: serve(fd, path)
+        if holder_first: ask = worker(holder)
+        fd = os.open(path, os.O_RDONLY); start = send(fd, 5000, 0)
+        if not holder_first: ask = worker(holder)
+        put(writers[1] + path[len(row):], new); same(ask(), new); same(start + send(fd, offset=5000), old)`},
+		"an-heir-ends-no-copy-of-a-stranger": {needsRoot: true, script: `
+def copier(): fd = os.open(row, os.O_RDONLY); start = send(fd, 2, 0); return lambda: start + send(fd, offset=2)
+fd = held(); rest, heir = worker(copier), worker(lambda: lambda: serve(fd))
+put(writers[1], b'a longer one'); same(heir(), b'a longer one'); same(rest(), b'first')`},
+		"one-inode-and-several-workers": {script: `
+one_inode(); put(row, b'first'); follow(worker(server), worker(server), worker(server))`},
+		"one-inode-and-an-idle-one": {script: `
+one_inode(); fd = held(); idle = worker(server); follow(lambda: serve(fd))`},
+		"one-inode-and-an-offset": {script: `
+one_inode(); old = os.urandom(400000); put(row, old); ask = worker(careful_server)
+fd = os.open(row, os.O_RDONLY); start = send(fd, 5000); put(writers[1], b'new')
+same(ask(), errno.EINVAL); same(start + cat(fd), old); same(ask(), b'new')`},
+		"one-inode-and-pages-to-come": {script: `
+one_inode(); old = os.urandom(900000); put(row, old); ask = worker(lambda: careful_server(False))
+fd = os.open(row, os.O_RDONLY); start = send(fd, 5000, 0); time.sleep(0.1); put(writers[1], b'new')
+same(ask(), errno.EINVAL); same(start + send(fd, offset=5000), old); same(ask(), b'new')`},
+		"one-inode-and-a-full-pipe": {needsRoot: true, script: `
+one_inode(); old = os.urandom(400000); put(row, old); ask = worker(careful_server); out, into = os.pipe()
+if not os.fork():
+    fd, at = os.open(row, os.O_RDONLY), 0
+    while n := os.sendfile(into, fd, at, 1 << 20): at += n
+    os._exit(0)
+os.close(into); start = os.read(out, 1); put(writers[1], b'new')
+same(ask(), errno.EINVAL); same(start + open(out, 'rb').read(), old); same(ask(), b'new')`},
+		"inherited-during-a-copy": {needsRoot: true, script: `
+old = os.urandom(400000); put(row, old); fd = os.open(row, os.O_RDONLY); start = send(fd, 5000)
+ask = worker(lambda: lambda: attempt(fd)); put(writers[1], b'new')
+same(ask(), errno.EINVAL); same(start + cat(fd), old); same(ask(), b'new')`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

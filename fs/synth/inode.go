@@ -45,12 +45,15 @@ func requestOf(h *fuse.InHeader) copies.Request {
 
 // perform does what an event has asked for. It waits for the reads of pages, so the caller must hold no lock.
 func (s *Server) perform(node uint64, k *kernelInode, a copies.Actions) {
-	if !a.DropPages {
+	if !a.DropPages && !a.EvictPages {
 		return
 	}
 	serves := !s.door.ending.Load() // or the read of a locked page might never end
 	if serves {
 		s.kernel.dropPages(node)
+	}
+	if a.EvictPages {
+		return
 	}
 	if serves && a.GrowTo > 0 {
 		s.kernel.growTo(node, a.GrowTo)
@@ -204,11 +207,14 @@ func (u *inodeUser) pageState() copies.State {
 	return u.state.State()
 }
 
-// pages returns the content of the inode's pages for the read h, if the user may have it.
-func (u *inodeUser) pages(h *fuse.InHeader, offset int64) ([]byte, fuse.Status) {
+// pages returns the content of the inode's pages for a read, if the user may have it.
+func (u *inodeUser) pages(in *fuse.ReadIn) ([]byte, fuse.Status) {
 	u.inode.mu.Lock()
 	defer u.inode.mu.Unlock()
-	content, refusal := u.state.Pages(requestOf(h), offset)
+	return pagesOrStatus(u.state.Pages(requestOf(&in.InHeader), int64(in.Offset), int64(in.Offset)+int64(in.Size)))
+}
+
+func pagesOrStatus(content []byte, refusal copies.Refusal) ([]byte, fuse.Status) {
 	switch refusal {
 	case copies.NoCopy:
 		return nil, fuse.EINVAL
@@ -218,10 +224,12 @@ func (u *inodeUser) pages(h *fuse.InHeader, offset int64) ([]byte, fuse.Status) 
 	return content, fuse.OK
 }
 
-func (u *inodeUser) beginCopy(v copies.Version) {
+// beginCopy is [inodeUser.pages] for a user that is in no copy yet, and has fetched v.
+func (u *inodeUser) beginCopy(in *fuse.ReadIn, v copies.Version) ([]byte, fuse.Status) {
 	u.inode.mu.Lock()
 	defer u.inode.mu.Unlock()
 	u.state.BeginCopy(time.Now(), v)
+	return pagesOrStatus(u.state.PagesAgain(requestOf(&in.InHeader), int64(in.Offset), int64(in.Offset)+int64(in.Size)))
 }
 
 // maps tells whether a read of pages, whose thread is in the call c, is for a mapping.
@@ -247,9 +255,7 @@ func (u *inodeUser) report(event func() copies.Actions) {
 
 func (u *inodeUser) endCopy() { u.report(u.state.EndCopy) }
 
-func (u *inodeUser) resumed(h *fuse.InHeader) {
-	u.report(func() copies.Actions { return u.state.Resumed(requestOf(h)) })
-}
+func (u *inodeUser) resumed() { u.report(u.state.Resumed) }
 
 func (u *inodeUser) read(h *fuse.InHeader) {
 	u.report(func() copies.Actions { return u.state.Read(requestOf(h)) })

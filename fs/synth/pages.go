@@ -225,7 +225,7 @@ func (s *Server) readPages(ctx context.Context, o *open, r Reader, in *fuse.Read
 		}
 		return 0, fuse.EINVAL
 	case isWhole && p.Known:
-		content, st := o.user.pages(&in.InHeader, off)
+		content, st := o.user.pages(in)
 		if st != fuse.OK && o.user.maps(callOf(in.Pid)) { // which follows the file, and would die of an error
 			break
 		}
@@ -251,8 +251,7 @@ func (s *Server) beginCopy(
 		return nil, s.door.Status(ctx, err)
 	}
 	t, _, _ := s.known(o.node)
-	o.user.beginCopy(copies.Version{Content: content, Before: before.Told, Public: isValue(t.Node)})
-	return o.user.pages(&in.InHeader, int64(in.Offset))
+	return o.user.beginCopy(in, copies.Version{Content: content, Before: before.Told, Public: isValue(t.Node)})
 }
 
 // readFull goes on after a short read that ends before size, because a reader may leave its error to the next call.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -75,19 +76,45 @@ func (s *Server) renew(ctx context.Context, h *fuse.InHeader, a *fuse.Attr, byNa
 		return
 	}
 	for _, k := range behind {
-		var actions copies.Actions
-		began := time.Now()
-		k.await(ctx, dc.OpTimeout, func() (wait bool) {
+		s.renewInode(ctx, k, question, process, a.Ino)
+	}
+}
+
+// renewInode is [copies.Inode.Renew]. While that waits, it looks at the inode's other processes again now and then.
+func (s *Server) renewInode(ctx context.Context, k heldInode, q copies.Question, p copies.Process, ino uint64) {
+	var actions copies.Actions
+	for began, wait := time.Now(), true; wait && time.Since(began) < dc.OpTimeout && ctx.Err() == nil; {
+		p.Sights = map[uint32]copies.Sight{}
+		for _, thread := range k.others(p) {
+			p.Sights[thread] = sightOf(ctx, thread, q.Thread, ino)
+		}
+		k.await(ctx, copies.ReaderWait, func() bool {
 			pause := dc.ReplacePause
 			if time.Since(began) >= pause { // a copy that goes on and on must not hold up the stat
 				pause = 0
 			}
-			question.At = time.Now()
-			actions, wait = k.state.Renew(question, process, pause)
+			q.At = time.Now()
+			actions, wait = k.state.Renew(q, p, pause)
 			return wait
 		})
-		s.perform(k.node, k.kernelInode, actions)
 	}
+	s.perform(k.node, k.kernelInode, actions)
+}
+
+// sightOf returns what /proc shows of a thread that has used the file ino, for a stat(2) by the thread asker.
+func sightOf(ctx context.Context, thread, asker uint32, ino uint64) (s copies.Sight) {
+	if unix.Access(procPath(thread, ""), unix.F_OK) != nil {
+		return s
+	}
+	s.Copying = systemCall(strings.Fields(syscallOf(thread))).copies()
+	s.Stranger = !descendsFrom(asker, thread)
+	HasDescriptor(ctx, thread, func(d Descriptor) bool {
+		if d.Inode == ino && d.Flags&unix.O_ACCMODE != unix.O_WRONLY {
+			s.Offsets = append(s.Offsets, d.Position)
+		}
+		return false
+	})
+	return s
 }
 
 // heldInodesOf returns the inodes through which the file of the request h is open for reading.
@@ -135,6 +162,12 @@ func (k *kernelInode) behind(q copies.Question) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.state.Behind(q)
+}
+
+func (k *kernelInode) others(p copies.Process) []uint32 {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.state.Others(p)
 }
 
 func (k *kernelInode) usedBy(p copies.Process) bool {

@@ -248,7 +248,7 @@ func (s *Server) resumeHandle(ctx context.Context, saved savedHandle) error {
 	o := newOpen(h, by, saved.Node, t.Key(), caller, saved.Flags)
 	o.number, o.lockedAt, o.owners = saved.Number, saved.LockedAt, map[uint64]struct{}{}
 	o.user = s.addUser(saved.Node, caller, saved.Flags&^unix.O_TRUNC, saved.Unsized)
-	o.user.resumed(caller)
+	o.user.resumed()
 	o.poll.kh, o.poll.ignoresFcntl, o.poll.draining = saved.Polled, !saved.HeedsFcntl, saved.Draining
 	o.fence.Store(saved.Fence)
 	o.locked.Store(saved.Locked)

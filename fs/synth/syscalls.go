@@ -103,3 +103,16 @@ func sameProcess(thread, other uint32) bool {
 	task := procPath(thread, "task/"+strconv.FormatUint(uint64(other), 10))
 	return thread != 0 && (thread == other || unix.Access(task, unix.F_OK) == nil)
 }
+
+// descendsFrom tells whether the process of a thread is that of the thread elder, or a descendant of it.
+func descendsFrom(thread, elder uint32) bool {
+	const maxGenerations = 64
+	for n := 0; n < maxGenerations && thread != 0; n++ {
+		if sameProcess(thread, elder) {
+			return true
+		}
+		parent, _ := strconv.ParseUint(string(statusLine(thread, "PPid")), 10, 32)
+		thread = uint32(parent)
+	}
+	return false
+}

@@ -14,10 +14,12 @@
 //  2. A process that has no descriptor of the inode does not disturb a copy. Its lookup or open gets another inode, or
 //     its answer is hidden from the kernel. Only new permissions, SEEK_END and SETATTR cannot be hidden (answers.go).
 //  3. Once a process has been shown a stamp by stat(2) of the name, each descriptor that it holds serves that version,
-//     if it is still the present one (renew.go).
-//  4. Rule 3 ends the copies of others only after a pause. They are then served no page after the first of another
-//     version, unless they begin again (renew.go).
+//     if it is still the present one and rule 4 allows it (renew.go).
+//  4. Rule 3 ends no copy of another process that is on another inode, or is seen to be midway. An open gets another
+//     inode if the usual one is held for copies. On a shared one, the process that has asked is refused pages until
+//     that copy is over and it asks again (others.go). A copy that shows no such sign is ended after a pause. It is
+//     served no later page of another version, but can read those that others have fetched (renew.go).
 //  5. A content that is made for its reader is not begun while a reader of another uid is about to copy (user.go).
 //
-// Calls need the caller's lock. It performs Actions without that lock, and then calls [Inode.Done].
+// Calls need the caller's lock. It performs Actions without that lock, and calls [Inode.Done] after DropPages.
 package copies

@@ -24,7 +24,7 @@ type Permission struct{ Mode, UID, GID uint32 }
 // A Request is one of the kernel, at the moment of an event.
 type Request struct {
 	Thread, UID uint32 // the thread is 0 if the daemon cannot see it
-	Unique      uint64 // grows with each request that the kernel sends
+	Unique      uint64 // grows with each request that the kernel sends; 0 for an open that is resumed
 	At          time.Time
 }
 
@@ -35,6 +35,8 @@ type Actions struct {
 	DropPages bool
 	// GrowTo, if not 0, is the size that the kernel is to have at least. It comes only with DropPages.
 	GrowTo int64
+	// EvictPages is DropPages for a copy that goes on. It comes alone, and no [Inode.Done] follows.
+	EvictPages bool
 }
 
 // An Inode is the state of one node id in the kernel. The zero value is one of which the kernel has been told nothing.
@@ -71,6 +73,9 @@ type pagedCopy struct {
 	// answered says that an answer is under way which the kernel must apply, and which drops the pages too.
 	answered bool
 	renews   bool // it has no content, and only keeps others out during the Actions of a renewal
+
+	readToEnd bool     // the kernel has asked for its last page
+	refused   []uint32 // the threads that have been shown another version, and for which it was not ended
 }
 
 // A Mode says what a file is opened for.
@@ -85,7 +90,9 @@ type Mode struct {
 // Open adds a user. If m.MayRefuse, it returns nil for one that would disturb a copy, or whose own would be disturbed.
 func (k *Inode) Open(r Request, m Mode) *User {
 	k.expire(r.At)
-	k.size.hear(r)
+	if r.Unique != 0 { // or the thread may be between a lookup and its GETATTR
+		k.size.hear(r)
+	}
 	u := &User{
 		inode: k, opener: r.Thread, uid: r.UID, openedAt: r.At, activeAt: r.At, shown: k.told,
 		writing: m.Writes || m.Truncates, readOnly: !m.Writes && !m.Truncates, unsized: m.Unsized && k.told.Size == 0,
@@ -94,7 +101,7 @@ func (k *Inode) Open(r Request, m Mode) *User {
 	conflicts := k.copy != nil && !joins ||
 		k.unsized > 0 || u.unsized && (len(k.users) > 0 || k.size.beingEntered()) ||
 		m.Truncates && k.unread > 0 && k.told.Size > 0 ||
-		!u.writing && (k.writers > 0 || k.truncated || !k.size.certain)
+		!u.writing && (k.writers > 0 || k.truncated || !k.size.certain || k.heldByAnother(r))
 	shares := k.sharable && u.unsized && !m.Truncates
 	if conflicts && m.MayRefuse && !shares {
 		return nil
@@ -188,6 +195,7 @@ func (k *Inode) leaveCopy(leaves func(*User) bool) Actions {
 	}
 	c.users = slices.DeleteFunc(c.users, func(u *User) bool {
 		left := leaves(u)
+		u.fetched = u.fetched && !left
 		reading = reading || left && u.copier != 0
 		return left
 	})

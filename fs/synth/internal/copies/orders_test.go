@@ -29,6 +29,8 @@ var events = map[string]event{
 	"begin":  {func(p *process) bool { return holds(p) && p.got == "" }, (*process).beginCopy},
 	"end":    {func(p *process) bool { return holds(p) && p.got != "" }, (*process).endCopy},
 	"change": {always, func(p *process) { p.version++ }},
+	"share":  {always, func(p *process) { p.oneInode = true }},
+	"hide":   {always, func(p *process) { p.blind = true }},
 	// The package takes a thread to have applied its answer after a second.
 	"sleep": {func(p *process) bool {
 		for _, other := range p.processes {
@@ -126,6 +128,12 @@ func TestEveryShortOrderOfEvents(t *testing.T) {
 		"a hidden holder":  {"A:open,begin,end B:open C:sleep", "A:stat,begin,end B:stat,begin,end C:change", 7},
 		"overlapping stat": {"A:open,begin B:open C:change", "A:ask,hear,begin B:ask,hear C:ask,hear,change", 7},
 		"an inode apart":   {"B:open,begin C:change A:open", "A:stat,read,begin,end B:stat,close C:change,sleep", 6},
+		"opened together":  {"A:open B:open", "A:stat,begin,end B:stat,begin,end,close C:change,sleep", 7},
+
+		"shared": {"C:share A:open,begin B:open,begin", "A:" + all + " B:ask,hear,begin,end C:change,sleep", 5},
+		"hidden": {"C:share A:open,begin,end B:open C:sleep", "A:stat,begin,end B:stat,begin,end C:change", 7},
+		"racing": {"C:share A:open,begin B:open C:change", "A:ask,hear,begin B:ask,hear C:ask,hear,change", 7},
+		"blind":  {"C:share,hide A:open,begin B:open", "A:stat,begin,end B:ask,hear,begin,end C:change", 7},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Logf("%d orders", explore(t, parse(tt.steps), parse(tt.start), tt.length))
@@ -139,6 +147,7 @@ func TestARenewalWaitsForACopyThatHasJustBeenRead(t *testing.T) {
 	a.open()
 	b.open()
 	b.beginCopy()
+	b.endCopy()
 	w.version++
 	for _, quiet := range []time.Duration{0, pause - 1, pause} {
 		q := Question{Request: Request{Thread: a.thread, At: w.now.Add(quiet)}, Stamp: w.stamp(), ByName: true}
@@ -152,6 +161,7 @@ func TestARenewalWaitsForACopyThatHasJustBeenRead(t *testing.T) {
 func TestTheFirstFstatOfADescriptorEndsNoCopyOfItsProcess(t *testing.T) {
 	w := newWorld(2)
 	a, b := w.processes[0], w.processes[1]
+	w.oneInode = true
 	a.open()
 	a.beginCopy()
 	w.now = w.now.Add(time.Minute)
@@ -171,7 +181,7 @@ func TestAContentOfOneReaderIsNotBegunBesideAnother(t *testing.T) {
 		a.open()
 		w.usual.Open(Request{Thread: 9, UID: 1000, At: w.now}, Mode{})
 		a.user.BeginCopy(w.now, Version{Content: []byte(w.value()), Before: w.stamp(), Public: public})
-		if _, refusal := a.user.Pages(a.request(), 0); (refusal == Served) != public {
+		if _, refusal := a.user.Pages(a.request(), 0, 1); (refusal == Served) != public {
 			t.Errorf("public = %v: got the refusal %d", public, refusal)
 		}
 	}
@@ -180,10 +190,38 @@ func TestAContentOfOneReaderIsNotBegunBesideAnother(t *testing.T) {
 // Pages are refused while they are dropped, so a second renewal would fail the copy that follows the first.
 func TestHoldersThatAskTogetherShareOneRenewal(t *testing.T) {
 	w := newWorld(3)
-	for _, s := range parse("A:open,begin,end B:open,begin,end C:change A:stat B:ask") {
+	for _, s := range parse("C:share A:open,begin,end B:open,begin,end C:change A:stat B:ask") {
 		s.happen(w.processes[s.process])
 	}
 	if got, ok := w.processes[0].page(0); got != "b" || w.renewals != 1 {
 		t.Errorf("got %q, %v after %d renewals, want a page of the new value after one", got, ok, w.renewals)
+	}
+}
+
+func TestAReaderGetsAnotherInodeOnlyBesideOneThatIsHeldForCopies(t *testing.T) {
+	for order, apart := range map[string]bool{
+		"A:open B:open":                 false,
+		"A:open,read C:sleep B:open":    false,
+		"A:open,begin,end,close B:open": false,
+		"A:open,begin,end B:open":       true,
+		"A:open C:sleep B:open":         true,
+	} {
+		w := newWorld(3)
+		for _, s := range parse(order) {
+			s.happen(w.processes[s.process])
+		}
+		if got := w.processes[1].inode != w.usual; got != apart {
+			t.Errorf("%s: got another inode = %v, want %v", order, got, apart)
+		}
+	}
+}
+
+func TestAnOpenThatIsResumedDuringAStatLeavesItAStatOfTheName(t *testing.T) {
+	w := newWorld(1)
+	a := w.processes[0]
+	k := a.lookUp(false)
+	k.Open(Request{Thread: a.thread, At: w.now}, Mode{}).Resumed()
+	if _, q := a.getAttr(k); !q.ByName {
+		t.Error("the stat is taken for an fstat, which renews no other inode")
 	}
 }

@@ -23,8 +23,10 @@ type Question struct {
 type Process struct {
 	Threads []uint32
 	// Heir says that it has a descriptor of the file, although none of its threads is known to have opened or copied
-	// one. Any user may then be its own.
+	// one. Any user that no stranger has opened may then be its own.
 	Heir bool
+	// Sights has the threads of [Inode.Others].
+	Sights map[uint32]Sight
 }
 
 // Behind tells whether some user may need a renewal. Only then does the caller have to find out who has asked.
@@ -39,6 +41,7 @@ func (k *Inode) UsedBy(p Process) bool {
 
 // Renew makes the descriptors of p serve the version with q.Stamp. If it returns wait, it has to be called again in a
 // moment. It waits for the Actions of other events, and until the users of an older copy have been quiet for the pause.
+// If another process is then still in the middle of that copy, p is refused its pages instead.
 func (k *Inode) Renew(q Question, p Process, pause time.Duration) (_ Actions, wait bool) {
 	var due []*User
 	for _, u := range k.users {
@@ -64,8 +67,11 @@ func (k *Inode) Renew(q Question, p Process, pause time.Duration) (_ Actions, wa
 		if len(c.users) == 0 || slices.ContainsFunc(c.users, busy) {
 			return Actions{}, true
 		}
+		if c.isMidway(p) {
+			return k.spareCopy(q, p), false
+		}
 		for _, u := range c.users {
-			u.holder, u.cut, u.copier = true, c.content, 0
+			u.holder, u.cut, u.copier, u.fetched = true, c.content, 0, false
 			k.unused = slices.DeleteFunc(k.unused, u.is)
 		}
 	}
@@ -107,7 +113,7 @@ func (u *User) needsRenewal(q Question) bool {
 	if !u.whole || u.unsized && s.Size == 0 && k.told.Size == 0 {
 		return false
 	}
-	held := u.mayCopy || u.unread && q.At.Sub(u.openedAt) >= ReaderWait
+	held := u.isHeld(q.At)
 	if q.ByName {
 		held = held || u.usedBy(q.Thread)
 	} else {
@@ -124,7 +130,9 @@ func (u *User) isNew(now time.Time) bool {
 	return !u.mayCopy && !u.holder && now.Sub(u.openedAt) < FirstReadWait
 }
 
-func (u *User) belongsTo(p Process) bool { return p.Heir || slices.ContainsFunc(p.Threads, u.usedBy) }
+func (u *User) belongsTo(p Process) bool {
+	return p.Heir && !p.Sights[u.opener].Stranger || slices.ContainsFunc(p.Threads, u.usedBy)
+}
 
 func (u *User) usedBy(thread uint32) bool {
 	return thread != 0 && (u.opener == thread || u.lastPager == thread)

@@ -29,6 +29,7 @@ type User struct {
 	shown     Stamp  // of its open or its last renewal
 	renewed   bool   // it has not been read since that renewal
 	holder    bool   // it has been through a renewal, its own or another's
+	fetched   bool   // it has been served pages of the copy that it is in
 	cut       []byte // the content of its copy, if a renewal has ended that
 }
 
@@ -43,9 +44,9 @@ func (u *User) SetStream() {
 }
 
 // Resumed notes that an earlier daemon has opened the file. It may have served pages of any version.
-func (u *User) Resumed(r Request) Actions {
-	u.mayCopy, u.shown = u.readOnly, Stamp{Size: -1}
-	return u.Read(r)
+func (u *User) Resumed() Actions {
+	u.mayCopy, u.shown, u.hasContent = u.readOnly, Stamp{Size: -1}, true
+	return u.EndCopy()
 }
 
 // Opener returns the thread that has opened the file.
@@ -80,10 +81,16 @@ const (
 	Mixed          // the copy has begun with another version than read(2) would go on in
 )
 
-// Pages notes a read of pages from an offset, and returns the whole content that they are to have.
-func (u *User) Pages(r Request, offset int64) ([]byte, Refusal) {
+// Pages notes a read of pages from offset up to end, and returns the whole content that they are to have.
+func (u *User) Pages(r Request, offset, end int64) ([]byte, Refusal) {
 	k, c := u.inode, u.inode.copy
 	k.size.hear(r)
+	if c != nil && slices.Contains(c.refused, r.Thread) {
+		if offset > 0 {
+			return nil, Mixed
+		}
+		return nil, NoCopy
+	}
 	u.mayCopy, u.lastPager, u.activeAt = true, r.Thread, r.At
 	switch {
 	case c == nil || !slices.Contains(c.users, u):
@@ -94,7 +101,17 @@ func (u *User) Pages(r Request, offset int64) ([]byte, Refusal) {
 		return nil, Mixed
 	}
 	u.copier, u.closed, u.renewed, u.cut = r.Thread, false, false, nil
+	u.fetched, c.readToEnd = true, c.readToEnd || end >= int64(len(c.content))
 	return c.content, Served
+}
+
+// PagesAgain is [User.Pages] after [User.BeginCopy]. A copy that a renewal has ended must not go on with read(2).
+func (u *User) PagesAgain(r Request, offset, end int64) ([]byte, Refusal) {
+	content, refusal := u.Pages(r, offset, end)
+	if refusal == NoCopy && offset > 0 && u.cut != nil {
+		return nil, Mixed
+	}
+	return content, refusal
 }
 
 // A Version is a content that has been fetched for a copy.

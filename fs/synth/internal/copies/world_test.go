@@ -20,7 +20,9 @@ type world struct {
 	usual     *inode
 	inodes    []*inode
 	processes []*process
-	renewals  int // that have had Actions
+	renewals  int  // that have had Actions
+	oneInode  bool // no open gets another inode, as under Landlock
+	blind     bool // the offsets of descriptors show nothing
 	wrong     string
 }
 
@@ -50,10 +52,12 @@ type process struct {
 	actions Actions
 	shown   int // the version of the last stat or open
 	stated  bool
+	refused bool // that stat has spared the copy of another process
 
 	got      string // by the copy that is under way
 	renewals int    // of the world, at the last stat or open
 	inCopy   bool   // the copy has begun as a user of the inode's
+	partial  bool   // its last copy has not reached the end, and may have been given up
 }
 
 func newWorld(processes int) *world {
@@ -104,6 +108,10 @@ func (p *process) request() Request {
 }
 
 func (p *process) perform(k *inode, a Actions) {
+	if a.EvictPages {
+		clear(k.pages)
+		k.changes++
+	}
 	if a.DropPages {
 		clear(k.pages)
 		k.size = max(k.size, a.GrowTo)
@@ -143,9 +151,14 @@ func (p *process) open() {
 		p.inode = p.lookUp(again)
 		a, _ := p.getAttr(p.inode)
 		a.apply()
-		p.user = p.inode.Open(p.request(), Mode{MayRefuse: p.inode == p.usual})
+		p.user = p.inode.Open(p.request(), Mode{MayRefuse: p.inode == p.usual && !p.oneInode})
 		if p.user != nil {
 			break
+		}
+	}
+	for _, other := range p.processes {
+		if other != p && other.inode == p.inode && other.got != "" && !p.oneInode && other.user.lastPager != 0 {
+			p.failf("rule 4: an open gets the inode of another process's copy")
 		}
 	}
 	p.user.SetWhole()
@@ -156,7 +169,7 @@ func (p *process) open() {
 func (p *process) close() {
 	p.user.Flush(p.request())
 	p.perform(p.inode, p.user.Release())
-	p.inode, p.user, p.got = nil, nil, ""
+	p.inode, p.user, p.got, p.partial = nil, nil, "", false
 }
 
 func (p *process) read() {
@@ -168,9 +181,14 @@ func (p *process) read() {
 func (p *process) beginStat() {
 	var q Question
 	p.answer, q = p.getAttr(p.lookUp(false))
-	p.shown, p.stated, p.got = p.version, true, ""
+	p.shown, p.stated, p.got, p.refused = p.version, true, "", false
 	for _, k := range p.inodes {
-		asker := Process{Threads: []uint32{p.thread}}
+		asker := Process{Threads: []uint32{p.thread}, Sights: map[uint32]Sight{}}
+		for _, thread := range k.Others(asker) {
+			if !p.blind {
+				asker.Sights[thread] = Sight{Offsets: []int64{int64(len(p.processes[thread-1].got))}}
+			}
+		}
 		actions, wait := k.Renew(q, asker, pause)
 		if wait {
 			p.finishRenewals()
@@ -188,8 +206,23 @@ func (p *process) beginStat() {
 			p.actions = actions
 			p.world.renewals++
 		}
+		if actions.EvictPages {
+			p.spare(k, actions)
+		}
 	}
 	p.renewals = p.world.renewals
+}
+
+func (p *process) spare(k *inode, a Actions) {
+	p.perform(k, a)
+	p.refused = true
+	midway := func(other *process) bool { return other != p && other.inode == k && other.partial }
+	if !slices.ContainsFunc(p.processes, midway) {
+		p.failf("rule 3: the stat spares a copy that nobody has begun")
+	}
+	if got, ok := p.page(0); ok {
+		p.failf("rule 4: the process is served %q of a copy that it has spared", got)
+	}
 }
 
 func (w *world) finishRenewals() {
@@ -210,10 +243,13 @@ func (p *process) page(offset int64) (_ string, ok bool) {
 	k := p.inode
 	if _, cached := k.pages[offset]; !cached && offset < k.size {
 		r := p.request()
-		content, refusal := p.user.Pages(r, offset)
+		content, refusal := p.user.Pages(r, offset, offset+1)
 		if refusal == NoCopy {
 			p.user.BeginCopy(p.now, Version{Content: []byte(p.value()), Before: p.user.State().Told, Public: true})
-			content, refusal = p.user.Pages(r, offset)
+			content, refusal = p.user.PagesAgain(r, offset, offset+1)
+		}
+		if refusal == NoCopy && p.inCopy && offset > 0 {
+			p.failf("rule 4: a copy that has begun with %q is told to go on with read(2)", p.got)
 		}
 		if refusal != Served {
 			return "", false
@@ -234,10 +270,13 @@ func (p *process) page(offset int64) (_ string, ok bool) {
 }
 
 // mustSucceed tells whether rule 3 applies.
-func (p *process) mustSucceed() bool { return p.stated && p.shown == p.version && !p.isRenewing() }
+func (p *process) mustSucceed() bool {
+	return p.stated && p.shown == p.version && !p.isRenewing() && !p.refused
+}
 
 func (p *process) beginCopy() {
 	got, ok := p.page(0)
+	p.partial = p.partial || ok
 	p.got, p.inCopy = got, p.inode.copy != nil && slices.Contains(p.inode.copy.users, p.user)
 	if p.mustSucceed() && (!ok || !strings.HasPrefix(p.value(), got) || got == "") {
 		p.failf("rule 3: the copy after a stat of %q begins with %q, %v", p.value(), got, ok)
@@ -247,16 +286,18 @@ func (p *process) beginCopy() {
 func (p *process) endCopy() {
 	defer func() { p.got = "" }()
 	must := p.mustSucceed() && p.got[0] == p.value()[0]
-	protected := p.inCopy && p.renewals == p.world.renewals
+	protected := p.inCopy && (!p.blind || p.renewals == p.world.renewals)
 	for {
 		part, ok := p.page(int64(len(p.got)))
-		if !ok && (must || protected) {
+		// A user whose copy a renewal has ended may have begun again unseen.
+		if !ok && (must || protected && !p.refused && p.user.cut == nil) {
 			p.failf("rules 2 and 3: the copy fails after %q, and the value is %q", p.got, p.value())
 		}
 		if !ok {
 			return
 		}
 		if part == "" {
+			p.partial = false
 			break
 		}
 		p.got += part
