@@ -38,15 +38,7 @@ func (s *Service) Claim(ctx context.Context, q *dcpb.DataClaimRequest) (*dcpb.Da
 	if err := served(); err != nil || conn == nil {
 		return out, err
 	}
-	switch node, want := rpc.Principal(q.Header).Node, file.Claim(q.Modes); want {
-	case file.ClaimStores:
-		out.Serial, err = conn.ClaimStores(ctx, node, ino)
-	case file.ClaimLocks:
-		out.Serial, err = conn.ClaimLocks(ctx, node, ino)
-	default:
-		out.Serial, err = conn.Claim(ctx, node, ino, want&^(file.ClaimStores|file.ClaimLocks), q.Reclaim)
-	}
-	if err != nil {
+	if out.Serial, err = conn.Claim(ctx, rpc.Principal(q.Header).Node, ino, file.Claim(q.Modes), q.Reclaim); err != nil {
 		return nil, err
 	}
 	return out, served() // the slot may have begun to move, or the file been delegated, while the request waited
@@ -94,7 +86,7 @@ func (s *Service) afterWrites(
 ) (*command.DataResult, error) {
 	if set := c.GetSetAttr(); set != nil && set.Size != nil {
 		// SetAttr has already waited for the nodes that claim the file for a new leader or to end a delegation.
-		defer s.leases(r.Group()).BeginTruncation(ctx, rpc.Principal(h).Node, file.Ino(set.Ino))()
+		defer lease.QueueTruncation(ctx, s.leases(r.Group()), rpc.Principal(h).Node, file.Ino(set.Ino))()
 	}
 	if err := s.beforeChange(ctx, r, h, c); err != nil {
 		return nil, err

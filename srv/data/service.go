@@ -222,7 +222,7 @@ func (s *Service) view(ctx context.Context, op string, h *dcpb.Header, fn func(s
 func (s *Service) viewOf(ctx context.Context, op string, h *dcpb.Header, n uint64, fn func(storage.Reader, *command.DataCaller, *look) error) (*dcpb.DataGrant, error) {
 	ino := file.Ino(n)
 	if r, _, err := s.admit(op, h); err == nil { // view reports the error
-		s.leases(r.Group()).BeforeRead(ctx, rpc.Principal(h).Node, ino)
+		lease.BeforeRead(ctx, s.leases(r.Group()), rpc.Principal(h).Node, ino)
 	}
 	for wait := (backoff{}); ; {
 		lent := false

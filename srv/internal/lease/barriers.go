@@ -31,9 +31,13 @@ const (
 	overdue
 )
 
-// BeginTruncation comes before BeforeChange, and lets no further node get file.ClaimBuffer until end is called. It
-// first waits a moment for requests that earlier truncations have held back.
-func (t *Table) BeginTruncation(ctx context.Context, node dc.NodeID, ino file.Ino) (end func()) {
+// BeginTruncation comes before BeforeChange, and lets no further node get file.ClaimBuffer until end is called.
+func (t *Table) BeginTruncation(ino file.Ino) (end func()) {
+	return t.raise(ino, barrier{kind: truncating, modes: file.ClaimBuffer})
+}
+
+// QueueTruncation is [Table.BeginTruncation] after a moment's wait for requests that earlier truncations have held back.
+func QueueTruncation(ctx context.Context, t *Table, node dc.NodeID, ino file.Ino) (end func()) {
 	var earlier []*barrier
 	t.mu.Lock()
 	if f := t.claims[ino]; f != nil && !t.buffersLocked(node, ino) { // a holder answers no recall while it truncates
@@ -46,7 +50,7 @@ func (t *Table) BeginTruncation(ctx context.Context, node dc.NodeID, ino file.In
 	for _, b := range earlier {
 		_ = awaitClosed(ctx, b.lifted, "") // the order is only for fairness
 	}
-	return t.raise(ino, barrier{kind: truncating, node: node, modes: file.ClaimBuffer})
+	return t.BeginTruncation(ino)
 }
 
 // raise puts a barrier up until lift is called.

@@ -56,6 +56,13 @@ type awaited struct {
 // reclaim says that the node relies on the claims already. It then need not wait for the claims of an earlier term to
 // be reclaimed, and only file.ClaimBuffer can be in its way.
 func (c *Conn) Claim(ctx context.Context, node dc.NodeID, ino file.Ino, want file.Claim, reclaim bool) (uint64, error) {
+	switch want {
+	case file.ClaimStores:
+		return c.claimStores(ctx, node, ino)
+	case file.ClaimLocks:
+		return c.claimLocks(ctx, node, ino)
+	}
+	want &^= file.ClaimStores | file.ClaimLocks // they are granted only alone
 	t, conflicts := c.table, want.Conflicts()
 	if reclaim { // it does not queue: the request that has the turn may be waiting for this node to publish
 		conflicts &= file.ClaimBuffer

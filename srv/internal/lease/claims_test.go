@@ -181,13 +181,13 @@ func TestANodeThatHasToPublishDoesNotQueueBehindThoseWhoWaitForIt(t *testing.T) 
 func TestNoFurtherNodeBuffersWritesDuringATruncation(t *testing.T) {
 	withClaimants(t, func(c claimants) {
 		c.pass(1, 2)
-		end := c.table.BeginTruncation(c.Context(), 1, claimed)
+		end := lease.QueueTruncation(c.Context(), c.table, 1, claimed)
 		c.want(c.claim(2, file.ClaimCache, false), nil)
 		writer := c.claim(2, file.ClaimBuffer, true)
 		c.want(writer, errWaiting)
 		end()
 		c.want(writer, nil)
-		defer c.table.BeginTruncation(c.Context(), 1, claimed)()
+		defer lease.QueueTruncation(c.Context(), c.table, 1, claimed)()
 		c.want(c.claim(2, file.ClaimBuffer, true), nil)
 	})
 }
@@ -235,10 +235,10 @@ func TestABusyHolderGetsItsClaimBackOnlyAfterThoseWhoRecallIt(t *testing.T) {
 func TestTruncationsThatOverlapStarveNoWriter(t *testing.T) {
 	withClaimants(t, func(c claimants) {
 		c.pass(1, 2)
-		endFirst := c.table.BeginTruncation(c.Context(), 1, claimed)
+		endFirst := lease.QueueTruncation(c.Context(), c.table, 1, claimed)
 		writer := c.claim(2, file.ClaimBuffer, false)
 		endSecond := make(chan func())
-		go func() { endSecond <- c.table.BeginTruncation(c.Context(), 3, claimed) }()
+		go func() { endSecond <- lease.QueueTruncation(c.Context(), c.table, 3, claimed) }()
 		c.want(writer, errWaiting)
 		endFirst()
 		c.want(writer, nil)

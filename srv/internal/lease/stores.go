@@ -11,9 +11,9 @@ import (
 // A node with file.ClaimStores has stores in its kernel that the file's next user must see. No other node has a lease
 // on that file, so each comes here first (docs/design/mount.md#stores-under-a-lock).
 
-// ClaimStores grants file.ClaimStores, and revokes the other nodes' leases. It returns dc.Again if one of them has a
+// claimStores grants file.ClaimStores, and revokes the other nodes' leases. It returns dc.Again if one of them has a
 // claim, and serial 0 if the connection has lapsed.
-func (c *Conn) ClaimStores(ctx context.Context, node dc.NodeID, ino file.Ino) (serial uint64, err error) {
+func (c *Conn) claimStores(ctx context.Context, node dc.NodeID, ino file.Ino) (serial uint64, err error) {
 	t := c.table
 	if err := t.AwaitReclaims(ctx); err != nil {
 		return 0, err
@@ -49,9 +49,9 @@ func (c *Conn) revokeOthersLocked(ino file.Ino) {
 	}
 }
 
-// ClaimLocks grants file.ClaimLocks once no other node has unpublished stores from before an unlock. It does not queue
+// claimLocks grants file.ClaimLocks once no other node has unpublished stores from before an unlock. It does not queue
 // behind other requests, since the holder may need a claim in order to publish.
-func (c *Conn) ClaimLocks(ctx context.Context, node dc.NodeID, ino file.Ino) (serial uint64, _ error) {
+func (c *Conn) claimLocks(ctx context.Context, node dc.NodeID, ino file.Ino) (serial uint64, _ error) {
 	t := c.table
 	if err := t.AwaitReclaims(ctx); err != nil {
 		return 0, err
@@ -74,7 +74,7 @@ func (c *Conn) ClaimLocks(ctx context.Context, node dc.NodeID, ino file.Ino) (se
 
 // BeforeRead asks another node for the stores that it has postponed. A reader without a lock goes on if they cannot be
 // published, as on a full cluster, and gets no lease.
-func (t *Table) BeforeRead(ctx context.Context, node dc.NodeID, ino file.Ino) {
+func BeforeRead(ctx context.Context, t *Table, node dc.NodeID, ino file.Ino) {
 	t.mu.Lock()
 	postponed := t.othersLocked(node, ino)&file.ClaimStores != 0 && !t.followsChangeLocked(node, ino)
 	t.mu.Unlock()

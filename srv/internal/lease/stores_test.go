@@ -1,30 +1,23 @@
 package lease_test
 
 import (
-	"context"
 	"testing"
 	"testing/synctest"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/internal/lease"
 )
 
-// ask is claim for a claim that has its own method.
-func (c claimants) ask(node dc.NodeID, claim func(context.Context, dc.NodeID, file.Ino) (uint64, error)) chan error {
+// read begins a read, and gives where its outcome will be.
+func (c claimants) read(node dc.NodeID) chan error {
 	outcome := make(chan error, 1)
 	go func() {
-		_, err := claim(c.Context(), node, claimed)
-		outcome <- err
+		lease.BeforeRead(c.Context(), c.table, node, claimed)
+		outcome <- nil
 	}()
 	synctest.Wait()
 	return outcome
-}
-
-func (c claimants) read(node dc.NodeID) chan error {
-	return c.ask(node, func(ctx context.Context, node dc.NodeID, ino file.Ino) (uint64, error) {
-		c.table.BeforeRead(ctx, node, ino)
-		return 0, nil
-	})
 }
 
 func (c claimants) leases(node dc.NodeID) bool {
@@ -35,7 +28,7 @@ func TestOtherNodesReadAFileWithPostponedStoresOnlyAfterARecall(t *testing.T) {
 	withClaimants(t, func(c claimants) {
 		c.pass(1, 2)
 		c.leases(2)
-		stores := c.ask(1, c.conns[1].ClaimStores)
+		stores := c.claim(1, file.ClaimStores, false)
 		c.want(stores, errWaiting)
 		_, number := c.conns[2].Told()
 		c.conns[2].Acknowledge(number)
@@ -57,7 +50,7 @@ func TestOtherNodesReadAFileWithPostponedStoresOnlyAfterARecall(t *testing.T) {
 func TestOnlyALockWaitsForStoresThatCannotBePublished(t *testing.T) {
 	withClaimants(t, func(c claimants) {
 		c.pass(1, 2)
-		c.want(c.ask(1, c.conns[1].ClaimStores), nil)
+		c.want(c.claim(1, file.ClaimStores, false), nil)
 		refuse := func() {
 			answer := c.recall(1)
 			answer.Modes = 0
@@ -66,18 +59,18 @@ func TestOnlyALockWaitsForStoresThatCannotBePublished(t *testing.T) {
 		read := c.read(2)
 		refuse()
 		c.want(read, nil)
-		locks := c.ask(2, c.conns[2].ClaimLocks)
+		locks := c.claim(2, file.ClaimLocks, false)
 		refuse()
 		c.want(locks, errWaiting)
 		c.conns[1].Release(c.recall(1))
 		c.want(locks, nil)
-		c.want(c.ask(1, c.conns[1].ClaimStores), dc.Again)
+		c.want(c.claim(1, file.ClaimStores, false), dc.Again)
 	})
 }
 
 func TestALockAtANewLeaderWaitsForTheStoresThatItsPredecessorKnewOf(t *testing.T) {
 	withClaimants(t, func(c claimants) {
-		locks := c.ask(2, c.conns[2].ClaimLocks)
+		locks := c.claim(2, file.ClaimLocks, false)
 		c.want(c.claim(1, file.ClaimBuffer, true), nil)
 		c.pass(1, 2)
 		c.want(locks, errWaiting)
@@ -91,7 +84,7 @@ func TestALockAtANewLeaderWaitsForTheStoresThatItsPredecessorKnewOf(t *testing.T
 func TestANodeThatFollowsTheCommitOfStoresDoesNotWaitForIt(t *testing.T) {
 	withClaimants(t, func(c claimants) {
 		c.pass(1, 2)
-		c.want(c.ask(1, c.conns[1].ClaimStores), nil)
+		c.want(c.claim(1, file.ClaimStores, false), nil)
 		c.want(c.claim(2, file.ClaimCache, false), nil)
 		go c.table.AfterChange(c.Context(), 1, claimed)
 		cache := c.recall(2)
