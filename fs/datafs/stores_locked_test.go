@@ -129,14 +129,28 @@ func TestPostponedStoresReachTheNextHolder(t *testing.T) {
 	}
 }
 
+// insistentLocker calls a function before it waits for another node's stores.
+type insistentLocker struct {
+	*client.Data
+	insists func()
+}
+
+func (l insistentLocker) Claim(ctx context.Context, ino file.Ino, want file.Claim, reclaim bool) error {
+	if want == file.ClaimLocks {
+		l.insists()
+	}
+	return l.Data.Claim(ctx, ino, want, reclaim)
+}
+
 func TestTheNextHolderWaitsForStoresThatCannotBePublishedYet(t *testing.T) {
 	n := newRestartingNode(t, datatest.Leases(2*time.Second))
+	makeRoom := func() { n.full.Store(false) }
+	defer makeRoom()
+	third := mountOf(t, insistentLocker{n.c.Client(3), makeRoom}, 3)
 	write(t, n.data+"/f", "\x00")
 	count := postponing(t, n.service, n.data+"/f", countIn(t, n.data+"/f"))
 	n.full.Store(true)
-	defer time.AfterFunc(4*time.Second, func() { n.full.Store(false) }).Stop()
-	wantAnswer(t, countIn(t, n.other+"/f")("1"), fmt.Sprint(count+1))
-	n.full.Store(false)
+	wantAnswer(t, countIn(t, third+"/f")("1"), fmt.Sprint(count+1))
 }
 
 func TestPostponedStoresOfANodeThatWasCutOffUndoNothing(t *testing.T) {

@@ -12,22 +12,27 @@ const (
 	mappingBytes = 16384
 )
 
-// mappingJob sets bytes in a few pages that all its tasks share, by stores through a mapping and by pwrite(2). It logs
-// each byte once it is synced. The kernel makes the stores, so that a page that cannot be read gives EFAULT and not
-// SIGBUS.
+// mappingJob sets bytes in a few pages that all its tasks share, by stores through a mapping and by pwrite(2). One
+// store is made under a lock, whose release may leave it in the kernel. It logs each byte once it is synced. The kernel
+// makes the stores, so that a page that cannot be read gives EFAULT and not SIGBUS.
 const mappingJob = `#!/usr/bin/python3 -S
 #dc name=mappings type=service count=%d cpu=0.1 grace=1s constraints=faults==yes
-import mmap, os, random, time
+import fcntl, mmap, os, random, time
 one = os.memfd_create("one")
 os.write(one, b"1")
 while True:
     time.sleep(2 * random.random())
     try:
         with open("/dc/data/mappings/bytes", "r+b", 0) as f, mmap.mmap(f.fileno(), 0) as m:
-            for how in "write", "store", "store":
+            for how in "write", "store", "store", "locked store":
                 at = random.randrange(len(m))
                 if how == "write":
                     os.pwrite(f.fileno(), b"1", at)
+                elif how == "locked store":
+                    fcntl.lockf(f, fcntl.LOCK_EX, 1, at)
+                    with memoryview(m)[at:at + 1] as byte:
+                        os.preadv(one, [byte], 0)
+                    fcntl.lockf(f, fcntl.LOCK_UN, 1, at)
                 else:
                     with memoryview(m)[at:at + 1] as byte:
                         os.preadv(one, [byte], 0)

@@ -68,6 +68,26 @@ func (s *scene) soon(p *process, calls ...*call) {
 
 func at(k kind, cell int) *call { return &call{kind: k, from: cell, to: cell + 1} }
 
+func TestStoresThatAnUnlockHasLeftInTheKernelReachOtherNodes(t *testing.T) {
+	play(t, 10, func(s *scene) {
+		lone := s.open(3, false)
+		for _, next := range [][]*call{
+			{{kind: read}},
+			{{kind: lock}, {kind: read}, {kind: unlock}},
+		} {
+			time.Sleep(recovery) // until the other nodes' claims have ended
+			stored := at(store, 0)
+			for _, c := range []*call{{kind: lock}, stored, {kind: unlock}} {
+				lone.do(c)
+			}
+			if stored.writtenBack != never {
+				t.Error("the unlock has written the store back")
+			}
+			s.once(2, unix.O_RDONLY, next...)
+		}
+	})
+}
+
 func TestAReadWaitsForASlowDropOfOldPages(t *testing.T) {
 	play(t, 1, func(s *scene) {
 		p := s.open(3, false)

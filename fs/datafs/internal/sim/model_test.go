@@ -49,6 +49,13 @@ func check(h *history, p plan) error {
 	return nil
 }
 
+// outlastsUnlock tells that a store has stayed in the kernel after an unlock, as it may while nobody else uses the file,
+// and that a fault has come before it was published.
+func (m *model) outlastsUnlock(change, unlock *call) bool {
+	return change.kind == store && change.writtenBack > unlock.ended &&
+		m.disturbed(unlock.ended, min(change.writtenBack, never-recovery)+recovery)
+}
+
 // acknowledged gives the moment at which the author of a change was told that it is published. A loss must fail the
 // next fsync of its descriptor. It must fail a close unless another call on the node has failed, and fails no unlock.
 func (m *model) acknowledged(change *call) moment {
@@ -62,7 +69,7 @@ func (m *model) acknowledged(change *call) moment {
 		if c.descriptor != change.descriptor {
 			continue
 		}
-		if c.kind == unlock && c.status.Ok() && locked && c.began > change.ended {
+		if c.kind == unlock && c.status.Ok() && locked && c.began > change.ended && !m.outlastsUnlock(change, c) {
 			at = min(at, c.ended)
 		}
 		if c.kind == lock || c.kind == unlock {
