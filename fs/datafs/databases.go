@@ -303,6 +303,9 @@ func (h *handle) refuseDatabase(c *candidate, presence file.Lock) error {
 
 // lockWanted hears that somebody has asked about a lock of this node, held through h or by a member. It does not block.
 func (n *inode) lockWanted(held file.Lock, h *handle) {
+	if held.Start == storesByte {
+		n.recallStoresLater()
+	}
 	if held.Start == turnByte {
 		for _, p := range n.pages.Conns() {
 			if m := p.Key.member(n.ino); m != nil && m.owner == held.Owner {

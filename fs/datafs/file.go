@@ -439,6 +439,7 @@ func (f *FS) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	n.unuse(h)
 	h.closePages()
 	h.leaveReservation(ctx)
+	n.closeStores(ctx)
 	last := f.release(n)
 	f.cfg.Service.Closed(n.ino)
 	n.mu.Lock()

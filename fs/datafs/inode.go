@@ -40,6 +40,7 @@ type inode struct {
 	inodeClaims
 	inodeRestart
 	inodeReservation
+	inodeStores
 
 	// noCapabilities and noSetID are privilegeChanges+1 as of when the file was last found without those.
 	privilegeChanges, noCapabilities, noSetID atomic.Uint64
@@ -49,8 +50,7 @@ type inode struct {
 	locking chan struct{}         // holds a token while somebody uses owners
 	owners  map[file.Lock]*handle // through which each owner (see allOf) locked last
 
-	tendingStores atomic.Bool        // see tendStores
-	builtBy       atomic.Pointer[FS] // the connection that has last been the first user of a database with this index
+	builtBy atomic.Pointer[FS] // the connection that has last been the first user of a database with this index
 
 	mu            sync.Mutex
 	last          file.Attr     // of the highest version heard of
@@ -76,6 +76,7 @@ func (f *FS) acquire(c *file.Content) *inode {
 		n = &inode{fs: f, ino: c.Attr.Ino, turn: make(chan struct{}, 1)}
 		n.locking, n.owners = make(chan struct{}, 1), map[file.Lock]*handle{}
 		n.loading, n.reserving = make(chan struct{}, 1), make(chan struct{}, 1)
+		n.noting = make(chan struct{}, 1)
 		n.unsynced.opened(c.Attr)
 		n.quotas = inodeQuotas{counted: c.Attr.Quotas, limits: c.Attr.Quotas, base: c.Attr.Allocated}
 		if slices.Contains(f.recalled, n.ino) {

@@ -134,11 +134,14 @@ func (f *FS) lock(cancel <-chan struct{}, in *fuse.LkIn, h *handle, wait bool) f
 	if err := f.cfg.Service.Lock(ctx, l, wait); err != nil {
 		return f.status(ctx, err)
 	}
+	waiting := ctx
 	ctx, stop = f.finishing(h.by, &in.InHeader) // it is held now, whatever signal comes
 	defer stop()
 	err = n.refresh(ctx)
-	if err == nil {
-		err = n.claimLocks(ctx)
+	if err == nil && !had { // this wait can outlast ctx, and a signal may end it
+		err = n.awaitPostponed(waiting)
+		ctx, stop = f.finishing(h.by, &in.InHeader)
+		defer stop()
 	}
 	if err == nil {
 		err = h.admitLock(ctx, l)

@@ -19,7 +19,7 @@ import (
 // (docs/design/mount.md#reserved-files).
 
 // reservedByte is locked by the node that has the reservation.
-const reservedByte = lastMemberByte + 2
+const reservedByte = file.LockNotes
 
 // inodeReservation is an inode's part in that.
 type inodeReservation struct {
@@ -181,14 +181,6 @@ func (h *handle) leaveReservation(ctx context.Context) {
 		return
 	}
 	_ = n.fs.cfg.Service.Unlock(ctx, n.reservation()) // it fails only for a part of a range
-	n.forgetLostReservation(ctx)
-}
-
-// forgetLostReservation keeps the loss of that lock from counting as a loss of the program's, which has asked for none.
-func (n *inode) forgetLostReservation(ctx context.Context) {
-	if !n.locked.Load() {
-		_, _ = n.fs.cfg.Service.UnderLocks(ctx, n.ino)
-	}
 }
 
 // tendReservation runs every reclaimLook, and gets the lock back after an outage. If another node has taken it
@@ -207,7 +199,6 @@ func (n *inode) tendReservation() {
 			return
 		}
 		ctx, _ = n.asUser(n.fs.asNode(ctx))
-		n.forgetLostReservation(ctx)
 		if errors.Is(locks.Lock(ctx, n.reservation(), false), dc.Again) {
 			n.reservedBy.Store(nil)
 			by.failMappers(n)

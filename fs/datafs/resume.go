@@ -122,6 +122,9 @@ func (f *FS) resumeFiles(service Resumer, saved *savedState) (handles []resumedH
 		if first {
 			inodes[s.Ino] = n
 			n.resume(files[s.Ino])
+			if files[s.Ino].Postponed != 0 {
+				service.ResumeLocks(n.storesNote()) // tendStores hands them over, with it or without
+			}
 		}
 		h := f.resumeHandle(n, s)
 		h.resumePages(s, files[s.Ino], first)

@@ -129,7 +129,7 @@ func TestPostponedStoresReachTheNextHolder(t *testing.T) {
 	}
 }
 
-// insistentLocker calls a function before it waits for another node's stores.
+// insistentLocker calls a function when it has to wait for another node's stores.
 type insistentLocker struct {
 	*client.Data
 	insists func()
@@ -140,6 +140,38 @@ func (l insistentLocker) Claim(ctx context.Context, ino file.Ino, want file.Clai
 		l.insists()
 	}
 	return l.Data.Claim(ctx, ino, want, reclaim)
+}
+
+func (l insistentLocker) Conflict(ctx context.Context, wanted file.Lock) (file.Lock, bool, error) {
+	l.insists()
+	return l.Data.Conflict(ctx, wanted)
+}
+
+// The node has lost its claims, but not its locks.
+func TestTheNextHolderWaitsForStoresOfANodeThatIsCutOffBriefly(t *testing.T) {
+	n := newRestartingNode(t, datatest.LongLeases())
+	task, heal := n.runTask(t), func() { n.c.Deafen(2, false) }
+	defer heal()
+	third := mountOf(t, insistentLocker{n.c.Client(3), heal}, 3)
+	write(t, n.data+"/f", "\x00")
+	add := countIn(t, task.data+"/f")
+	count := postponing(t, n.service, task.data+"/f", add)
+	n.c.Deafen(2, true)
+	wantAnswer(t, countIn(t, third+"/f")("1"), fmt.Sprint(count+1))
+	wantAnswer(t, add("1"), fmt.Sprint(count+2))
+	n.wantLost(t, task.guest.Attempt, false)
+}
+
+func TestALoneProgramKeepsItsPostponedStoresThroughTheLossOfItsNodesLocks(t *testing.T) {
+	n := newRestartingNode(t, datatest.LongLeases(), datatest.ShortLocks())
+	task := n.runTask(t)
+	write(t, n.data+"/f", "\x00")
+	add := countIn(t, task.data+"/f")
+	count := postponing(t, n.service, task.data+"/f", add)
+	n.c.Oversleep(2, 2*file.LockExpiry)
+	wantAnswer(t, add("1"), fmt.Sprint(count+1))
+	wantAnswer(t, countIn(t, n.other+"/f")("1"), fmt.Sprint(count+2))
+	n.wantLost(t, task.guest.Attempt, false)
 }
 
 func TestTheNextHolderWaitsForStoresThatCannotBePublishedYet(t *testing.T) {

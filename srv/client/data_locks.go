@@ -194,13 +194,15 @@ func (d *Data) UnderLocks(ctx context.Context, ino file.Ino) (_ context.Context,
 	k := &d.locks
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if f := k.fileLocked(ino); f != nil && len(f.held) > 0 {
+	if f := k.fileLocked(ino); f != nil && slices.ContainsFunc(f.held, isReliedOn) {
 		ctx = context.WithValue(ctx, fileSessionKey{}, heldLocks{f, f.losses})
 	}
 	lost = k.lost[ino]
 	delete(k.lost, ino)
 	return ctx, lost
 }
+
+func isReliedOn(l file.Lock) bool { return l.Start < file.LockNotes }
 
 type fileSessionKey struct{}
 

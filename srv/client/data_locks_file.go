@@ -39,7 +39,7 @@ func (f *lockedFile) leave() (held bool) {
 	} else if f.users == 0 && len(f.held) == 0 && !f.delegatedLocked() {
 		delete(s.files, f.ino)
 	}
-	return len(f.held) > 0
+	return slices.ContainsFunc(f.held, isReliedOn)
 }
 
 func (f *lockedFile) lock(ctx context.Context, l file.Lock, wait bool) error {

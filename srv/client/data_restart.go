@@ -224,5 +224,5 @@ func (s *fileSession) releaseUnclaimed() {
 
 // reliedOnLocked tells whether some open file must hear of the loss of f's locks.
 func (f *lockedFile) reliedOnLocked() bool {
-	return slices.ContainsFunc(f.held, func(l file.Lock) bool { return !f.s.unclaimed[allOf(l)] })
+	return slices.ContainsFunc(f.held, func(l file.Lock) bool { return isReliedOn(l) && !f.s.unclaimed[allOf(l)] })
 }

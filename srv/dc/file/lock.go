@@ -11,6 +11,10 @@ import (
 // LockEnd is the last byte of a lock on a whole file, as the kernel gives it.
 const LockEnd uint64 = math.MaxInt64
 
+// LockNotes is the first of the bytes on which a mount takes locks that no program has asked for. They tell other nodes
+// something about the file. Their loss is not reported, and refuses no change.
+const LockNotes = LockEnd + 1<<32
+
 // Times and limits of locks; docs/design/locks.md#file-locks says how they work together.
 const (
 	// LockTTL is how long a mount may believe in its locks after it sent the last question that the leader answered.

@@ -49,27 +49,24 @@ func (c *Conn) revokeOthersLocked(ino file.Ino) {
 	}
 }
 
-// claimLocks grants file.ClaimLocks once no other node has unpublished stores from before an unlock. It does not queue
+// claimLocks grants file.ClaimLocks once no other node has file.ClaimStores, also from an earlier leader. It does not queue
 // behind other requests, since the holder may need a claim in order to publish.
 func (c *Conn) claimLocks(ctx context.Context, node dc.NodeID, ino file.Ino) (serial uint64, _ error) {
 	t := c.table
 	if err := t.AwaitReclaims(ctx); err != nil {
 		return 0, err
 	}
-	// A node that had file.ClaimStores from an earlier leader has reclaimed only file.ClaimBuffer.
-	lift := t.raise(ino, barrier{kind: recalling, node: node, modes: file.ClaimBuffer})
-	err := t.recall(ctx, node, ino, file.ClaimStores|file.ClaimBuffer)
-	lift()
-	for err == nil {
+	for {
 		t.mu.Lock()
 		if t.othersLocked(node, ino)&file.ClaimStores == 0 {
 			defer t.mu.Unlock()
 			return c.grantLocked(node, ino, file.ClaimLocks)
 		}
 		t.mu.Unlock()
-		err = t.recall(ctx, node, ino, file.ClaimStores) // its holder waits a while before it refuses
+		if err := t.recall(ctx, node, ino, file.ClaimStores); err != nil { // its holder waits a while before it refuses
+			return 0, err
+		}
 	}
-	return 0, err
 }
 
 // BeforeRead asks another node for the stores that it has postponed. A reader without a lock goes on if they cannot be

@@ -68,17 +68,15 @@ func TestOnlyALockWaitsForStoresThatCannotBePublished(t *testing.T) {
 	})
 }
 
-func TestALockAtANewLeaderWaitsForTheStoresThatItsPredecessorKnewOf(t *testing.T) {
-	withClaimants(t, func(c claimants) {
-		locks := c.claim(2, file.ClaimLocks, false)
-		c.want(c.claim(1, file.ClaimBuffer, true), nil)
-		c.pass(1, 2)
-		c.want(locks, errWaiting)
-		again := c.claim(1, file.ClaimBuffer, false) // as a busy writer does before it has answered
-		c.conns[1].Release(c.recall(1))
-		c.want(locks, nil)
-		c.want(again, nil)
-	})
+func TestANewLeaderGrantsNeitherClaimWhileThoseOfItsPredecessorMayLast(t *testing.T) {
+	for _, want := range []file.Claim{file.ClaimLocks, file.ClaimStores} {
+		withClaimants(t, func(c claimants) {
+			outcome := c.claim(2, want, false)
+			c.want(outcome, errWaiting)
+			c.pass(1, 2)
+			c.want(outcome, nil)
+		})
+	}
 }
 
 func TestANodeThatFollowsTheCommitOfStoresDoesNotWaitForIt(t *testing.T) {
