@@ -16,7 +16,8 @@ import (
 
 // An index is recognized by its name, which a lock call does not carry.
 
-// maxIndexNames is how many names of indexes a node remembers. With more it starts again, and finds the others in /proc.
+// maxIndexNames is how many names of indexes a node remembers. With more it starts again, and finds the others in
+// /proc.
 const maxIndexNames = 4096
 
 // indexNames are the names under which possible indexes were looked up or made.

@@ -205,7 +205,8 @@ func (m *member) takeIndex(ctx context.Context, h *handle, first bool) (err erro
 	case plan.Obstacle == turns.Unrepairable:
 		err = m.cannotRepair()
 	case plan.Obstacle == turns.Foreign:
-		err = h.refuseSharing(dc.Errorf(dc.Busy, "mmap", m.name, "the database is open elsewhere, and %s", unprovedLayout))
+		err = h.refuseSharing(dc.Errorf(dc.Busy, "mmap", m.name,
+			"the database is open elsewhere, and %s", unprovedLayout))
 	case plan.NeedsCommit:
 		lastCommit, err = m.lastCommit(ctx)
 	}
@@ -341,7 +342,8 @@ func (m *member) withdrawPages(ctx context.Context) error {
 			return err
 		}
 		if locked { // its release needs a page
-			pollUntil(ctx, turns.LeastTurn, func() bool { return !m.pages.HasDropped(fills) || m.pages.Fills() != fills })
+			hasPage := func() bool { return !m.pages.HasDropped(fills) || m.pages.Fills() != fills }
+			pollUntil(ctx, turns.LeastTurn, hasPage)
 		}
 		afresh = locked
 	}

@@ -32,7 +32,9 @@
 // were stored are written back (mapped.go).
 //
 // Each connection has its own pages, and internal/pagecache decides when they go (pages.go). Connections take turns
-// at the memory that SQLite and LMDB share (databases.go).
+// at the memory that SQLite and LMDB share (databases.go, internal/turns). Of two that cannot share a mapped file, the
+// later one fails (reserved.go, stores_clash.go). An unlock leaves stores in the kernel until somebody else uses the
+// file (stores_locked.go).
 //
 // The leaders judge changes by the policy. What this node answers from memory it judges itself, with their help
 // (permit.go). A request on a handle acts as the handle's opener.

@@ -77,7 +77,8 @@ func (h *handle) reserve(ctx context.Context) error {
 	return nil
 }
 
-// reserveSoon is reserve for a caller that may hold a page. Only dc.Again matters to it, since the next fault tries too.
+// reserveSoon is reserve for a caller that may hold a page. Only dc.Again matters to it, since the next fault tries
+// too.
 func (h *handle) reserveSoon(ctx context.Context) (taken bool) {
 	ctx, cancel := context.WithTimeout(ctx, dropWithin)
 	defer cancel()

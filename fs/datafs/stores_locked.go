@@ -139,7 +139,8 @@ func (n *inode) awaitPostponed(ctx context.Context) error {
 		}
 		if !pause.Wait(ctx) {
 			return dc.Errorf(dc.KindOf(ctx.Err()), "lock", n.ino.String(),
-				"waiting for another node to publish what it has stored to the file (is the cluster full?): %w", ctx.Err())
+				"waiting for another node to publish what it has stored to the file (is the cluster full?): %w",
+				ctx.Err())
 		}
 	}
 	if err := n.refresh(ctx); err != nil {

@@ -36,7 +36,8 @@ func (t *Table) BeginTruncation(ino file.Ino) (end func()) {
 	return t.raise(ino, barrier{kind: truncating, modes: file.ClaimBuffer})
 }
 
-// QueueTruncation is [Table.BeginTruncation] after a moment's wait for requests that earlier truncations have held back.
+// QueueTruncation is [Table.BeginTruncation] after a moment's wait for requests that earlier truncations have held
+// back.
 func QueueTruncation(ctx context.Context, t *Table, node dc.NodeID, ino file.Ino) (end func()) {
 	var earlier []*barrier
 	t.mu.Lock()

@@ -49,8 +49,8 @@ func (c *Conn) revokeOthersLocked(ino file.Ino) {
 	}
 }
 
-// claimLocks grants file.ClaimLocks once no other node has file.ClaimStores, also from an earlier leader. It does not queue
-// behind other requests, since the holder may need a claim in order to publish.
+// claimLocks grants file.ClaimLocks once no other node has file.ClaimStores, also from an earlier leader. It does not
+// queue behind other requests, since the holder may need a claim in order to publish.
 func (c *Conn) claimLocks(ctx context.Context, node dc.NodeID, ino file.Ino) (serial uint64, _ error) {
 	t := c.table
 	if err := t.AwaitReclaims(ctx); err != nil {

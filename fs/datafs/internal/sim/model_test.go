@@ -49,8 +49,8 @@ func check(h *history, p plan) error {
 	return nil
 }
 
-// outlastsUnlock tells that a store has stayed in the kernel after an unlock, as it may while nobody else uses the file,
-// and that a fault has come before it was published.
+// outlastsUnlock tells that a store has stayed in the kernel after an unlock, as it may while nobody else uses the
+// file, and that a fault has come before it was published.
 func (m *model) outlastsUnlock(change, unlock *call) bool {
 	return change.kind == store && change.writtenBack > unlock.ended &&
 		m.disturbed(unlock.ended, min(change.writtenBack, never-recovery)+recovery)

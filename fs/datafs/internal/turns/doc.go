@@ -1,4 +1,5 @@
-// Package turns decides which FUSE connection may have the pages of a database's index (docs/design/mount.md#databases).
+// Package turns decides which FUSE connection may have the pages of a database's index
+// (docs/design/mount.md#databases).
 //
 // A connection whose processes use the database is a [Member]. The turn is an exclusive lock, which the caller takes
 // and releases. It reports page faults, drops of pages, and what it finds in the index. The Member says whether to
