@@ -91,12 +91,12 @@ func (s *Server) open(node uint64, k *kernelInode, h *fuse.InHeader, flags uint3
 }
 
 // awaitReaders lets the readers that have just opened the inode finish, so that a writer in a thread can have it too.
-func (k *kernelInode) awaitReaders(ctx context.Context, thread uint32, truncates bool) {
+func (k *kernelInode) awaitReaders(ctx context.Context, thread uint32, truncates bool, within time.Duration) {
 	k.mu.Lock()
 	k.state.WriterWaits()
 	k.mu.Unlock()
-	k.await(ctx, copies.ReaderWait, func() bool {
-		return k.state.HoldsUp(copies.Request{Thread: thread, At: time.Now()}, truncates)
+	k.await(ctx, within, func() bool {
+		return k.state.HoldsUp(copies.Request{Thread: thread, At: time.Now()}, truncates, within)
 	})
 	k.mu.Lock()
 	defer k.mu.Unlock()

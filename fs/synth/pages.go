@@ -120,10 +120,15 @@ func (s *Server) admit(ctx context.Context, in *fuse.OpenIn, n Node) *inodeUser 
 	s.mu.Unlock()
 	mayRefuse := shared && !repeats && in.Pid != 0 && s.kernel != nil
 	if mayRefuse && writes(in.Flags) {
-		k.awaitReaders(ctx, in.Pid, in.Flags&unix.O_TRUNC != 0)
+		k.awaitReaders(ctx, in.Pid, in.Flags&unix.O_TRUNC != 0, copies.ReaderWait)
 	}
 	u := s.open(in.NodeId, k, &in.InHeader, in.Flags, unsized, mayRefuse)
 	if u == nil && (s.needsUsualInode(in.NodeId, in.Pid) || writes(in.Flags) && s.isWatched(in.NodeId)) {
+		// On an overloaded machine every file may count as watched, and readers are slow. This open would empty the copy
+		// of one that has not begun.
+		if in.Flags&unix.O_TRUNC != 0 && s.watchers.unsure() {
+			k.awaitReaders(ctx, in.Pid, true, copies.FirstReadWait)
+		}
 		return s.open(in.NodeId, k, &in.InHeader, in.Flags, unsized, false)
 	}
 	if u == nil {

@@ -49,6 +49,13 @@ func (w *watchers) watch(ino uint64) bool {
 	return w.cut || w.inos[ino]
 }
 
+// unsure tells that the search whose result is in use has not finished.
+func (w *watchers) unsure() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.cut && time.Now().Before(w.until)
+}
+
 // noteLookup comes before a thread's lookup of a file is answered.
 func (w *watchers) noteLookup(thread uint32, ino uint64) {
 	w.mu.Lock()

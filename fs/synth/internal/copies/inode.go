@@ -132,10 +132,10 @@ func (k *Inode) WriterWaits() { k.writers++ }
 func (k *Inode) WriterGoesOn() { k.writers-- }
 
 // HoldsUp tells whether a writer should let readers finish that have just opened the inode, so that it can have it too.
-// The writer of a watched file gets no other.
-func (k *Inode) HoldsUp(r Request, truncates bool) bool {
+// The writer of a watched file gets no other. within is how long ago such an open may have been.
+func (k *Inode) HoldsUp(r Request, truncates bool, within time.Duration) bool {
 	recent := func(u *User) bool {
-		return (u.opener != r.Thread || u.closed) && r.At.Sub(u.openedAt) < ReaderWait
+		return (u.opener != r.Thread || u.closed) && r.At.Sub(u.openedAt) < within
 	}
 	copies := k.copy != nil && (len(k.copy.users) == 0 || slices.ContainsFunc(k.copy.users, recent))
 	mayCopy := truncates && k.told.Size > 0 && slices.ContainsFunc(k.unused, recent)
