@@ -49,6 +49,9 @@ func (f *FS) takeSnapshot(ctx context.Context, dir file.Ino, args []string) erro
 	if err := f.publishDirty(ctx); err != nil {
 		return err
 	}
+	if err := f.afterDeferred(ctx, dir); err != nil {
+		return err
+	}
 	_, err = service.TakeSnapshot(ctx, file.Snapshot{Root: dir, Name: name})
 	return err
 }
@@ -58,7 +61,26 @@ func (f *FS) dropSnapshot(ctx context.Context, dir file.Ino, args []string) erro
 	if err != nil {
 		return err
 	}
+	if err := f.afterDeferred(ctx, dir); err != nil {
+		return err
+	}
 	return service.DropSnapshot(ctx, dir, name)
+}
+
+// afterDeferred waits for the node's earlier changes with write-back, and fails if the tree of dir has lost some.
+// A lack of space is no error, since dropping a snapshot makes room.
+func (f *FS) afterDeferred(ctx context.Context, dir file.Ino) error {
+	if f.writeback == nil {
+		return nil
+	}
+	if err := f.keepOrder(ctx, nil); err != nil {
+		return err
+	}
+	err := f.writeback.Sync(ctx, dir)
+	if dc.KindOf(err) == dc.NoSpace {
+		return nil
+	}
+	return err
 }
 
 func (f *FS) snapshotArgs(args []string) (_ Snapshotter, name string, err error) {
