@@ -130,6 +130,7 @@ func reportRestored(w io.Writer, result restore.Result) {
 	if len(result.StoppedJobs) > 0 {
 		fmt.Fprintf(w, "these jobs are stopped until you run \"dcctl job start NAME\": %s\n",
 			strings.Join(result.StoppedJobs, " "))
+		fmt.Fprintln(w, `"dcctl job start --restored" starts them all, in order`)
 	}
 	if result.MissingBlocks > 0 {
 		fmt.Fprintf(w, "the backup lacks %d blocks; \"dcctl data check\" names their files, and "+
