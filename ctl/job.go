@@ -61,7 +61,7 @@ func singleJobCommands() []*Command {
 		jobTop(), jobLogs(), jobExec(),
 		jobVerb("stop", "", "stop a job's tasks with SIGTERM, and with SIGKILL after the grace period"),
 		jobVerb("kill", "", "kill a job's tasks at once"),
-		jobVerb("start", "", "run a finished job again, or run a cron job now"),
+		jobStartCommand(),
 		jobVerb("restart", "", "restart a job's tasks; a service gets a rolling restart"),
 		jobVerb("scale", "5", "change the number of a job's tasks"),
 		jobVerb("signal", "HUP", "send a signal to all tasks of a job"),

@@ -125,6 +125,8 @@ func (r *round) obstacle(a *ask, task uint32, pins []*work.LocalVolume) string {
 	const orRemove = "; `dcctl volume rm` deletes the volume, and lets the task start with an empty one"
 	r.prepare(a)
 	switch n := r.byID[pins[0].Node]; {
+	case n.Former:
+		return "a node of the cluster that this one was restored from, and no backup has local volumes" + orRemove
 	case len(pins) > 1:
 		return fmt.Sprintf("but %s is on %s", pins[1].Name, r.byID[pins[1].Node].Name) + orRemove
 	case a.belongsElsewhere(task, n):

@@ -105,7 +105,8 @@ func (r *round) lack(a *ask) string {
 	}
 	left := slices.Clone(r.open)
 	left.and(r.awake)
-	say(len(r.nodes)-left.count(), "down or draining")
+	present := r.presentNodes()
+	say(present-left.count(), "down or draining")
 	for _, x := range a.requires {
 		before := left.count()
 		left.and(r.matching(x))
@@ -147,9 +148,9 @@ func (r *round) lack(a *ask) string {
 		say(c.reserved[at], "reserved for %s", x.holderFor(a.Job))
 	}
 	say(c.fit, "with room for %d in all", c.tasks)
-	text := fmt.Sprintf("of %d nodes, %s", len(r.nodes), strings.Join(parts, ", "))
+	text := fmt.Sprintf("of %d nodes, %s", present, strings.Join(parts, ", "))
 	switch {
-	case len(r.nodes) == 0:
+	case present == 0:
 		return "no node takes tasks"
 	case a.Together && c.tasks < int64(len(a.tasks)):
 		text += fmt.Sprintf("; all %d must start together", len(a.tasks))

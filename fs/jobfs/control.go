@@ -31,6 +31,7 @@ func (r *room) control() synth.Dir {
 		synth.Named{Name: "nodes.json", Node: r.nodesJSON(k + "/nodes.json")},
 		synth.Named{Name: "gpus", Node: table(k+"/gpus", gpuColumns, r.gpus)},
 		synth.Named{Name: "problems", Node: table(k+"/problems", "job problem", r.problems)},
+		synth.Named{Name: "restored", Node: table(k+"/restored", restoredColumns, r.restored)},
 		synth.Named{Name: "volumes", Node: table(k+"/volumes", volumeColumns, r.volumes)},
 		synth.Named{Name: "disks", Node: table(k+"/disks", diskColumns, r.disks)},
 		synth.Named{Name: "volumes.ctl", Node: r.volumesCtl(k + "/volumes.ctl")},

@@ -27,6 +27,7 @@ func (j *job) verbs() []synth.Command {
 	return append(j.taskVerbs(nil),
 		synth.Command{Name: "chown", Usage: "USER", Do: j.chown},
 		j.verb("start", work.Control_START, nothing, nil), j.verb("scale", work.Control_SCALE, aCount, nil),
+		j.verb("resume", work.Control_RESUME, nothing, nil),
 		rollback, j.verb("promote", work.Control_PROMOTE, nothing, nil),
 		j.verb("pause", work.Control_PAUSE, nothing, nil), j.verb("thaw", work.Control_THAW, nothing, nil), j.verb("drain-task", work.Control_MOVE, aTask, nil))
 }

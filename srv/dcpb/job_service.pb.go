@@ -717,6 +717,58 @@ func (x *JobsList) GetJobs() []*work.Job {
 	return nil
 }
 
+type JobsRestored struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Jobs          []*work.Restored       `protobuf:"bytes,1,rep,name=jobs,proto3" json:"jobs,omitempty"`
+	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // the name to go on after; empty at the end
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsRestored) Reset() {
+	*x = JobsRestored{}
+	mi := &file_job_service_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsRestored) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsRestored) ProtoMessage() {}
+
+func (x *JobsRestored) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobsRestored.ProtoReflect.Descriptor instead.
+func (*JobsRestored) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *JobsRestored) GetJobs() []*work.Restored {
+	if x != nil {
+		return x.Jobs
+	}
+	return nil
+}
+
+func (x *JobsRestored) GetNext() string {
+	if x != nil {
+		return x.Next
+	}
+	return ""
+}
+
 type JobsVersions struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Versions      []*work.Version        `protobuf:"bytes,1,rep,name=versions,proto3" json:"versions,omitempty"`
@@ -726,7 +778,7 @@ type JobsVersions struct {
 
 func (x *JobsVersions) Reset() {
 	*x = JobsVersions{}
-	mi := &file_job_service_proto_msgTypes[13]
+	mi := &file_job_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -738,7 +790,7 @@ func (x *JobsVersions) String() string {
 func (*JobsVersions) ProtoMessage() {}
 
 func (x *JobsVersions) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[13]
+	mi := &file_job_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -751,7 +803,7 @@ func (x *JobsVersions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsVersions.ProtoReflect.Descriptor instead.
 func (*JobsVersions) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{13}
+	return file_job_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *JobsVersions) GetVersions() []*work.Version {
@@ -771,7 +823,7 @@ type JobsTasks struct {
 
 func (x *JobsTasks) Reset() {
 	*x = JobsTasks{}
-	mi := &file_job_service_proto_msgTypes[14]
+	mi := &file_job_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -783,7 +835,7 @@ func (x *JobsTasks) String() string {
 func (*JobsTasks) ProtoMessage() {}
 
 func (x *JobsTasks) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[14]
+	mi := &file_job_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -796,7 +848,7 @@ func (x *JobsTasks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsTasks.ProtoReflect.Descriptor instead.
 func (*JobsTasks) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{14}
+	return file_job_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *JobsTasks) GetTasks() []*work.Task {
@@ -823,7 +875,7 @@ type JobsEvents struct {
 
 func (x *JobsEvents) Reset() {
 	*x = JobsEvents{}
-	mi := &file_job_service_proto_msgTypes[15]
+	mi := &file_job_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -835,7 +887,7 @@ func (x *JobsEvents) String() string {
 func (*JobsEvents) ProtoMessage() {}
 
 func (x *JobsEvents) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[15]
+	mi := &file_job_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -848,7 +900,7 @@ func (x *JobsEvents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsEvents.ProtoReflect.Descriptor instead.
 func (*JobsEvents) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{15}
+	return file_job_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *JobsEvents) GetEvents() []*work.Events {
@@ -874,7 +926,7 @@ type JobsEndpoints struct {
 
 func (x *JobsEndpoints) Reset() {
 	*x = JobsEndpoints{}
-	mi := &file_job_service_proto_msgTypes[16]
+	mi := &file_job_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -886,7 +938,7 @@ func (x *JobsEndpoints) String() string {
 func (*JobsEndpoints) ProtoMessage() {}
 
 func (x *JobsEndpoints) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[16]
+	mi := &file_job_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -899,7 +951,7 @@ func (x *JobsEndpoints) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsEndpoints.ProtoReflect.Descriptor instead.
 func (*JobsEndpoints) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{16}
+	return file_job_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *JobsEndpoints) GetEndpoints() []*work.Endpoint {
@@ -918,7 +970,7 @@ type JobsLoads struct {
 
 func (x *JobsLoads) Reset() {
 	*x = JobsLoads{}
-	mi := &file_job_service_proto_msgTypes[17]
+	mi := &file_job_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -930,7 +982,7 @@ func (x *JobsLoads) String() string {
 func (*JobsLoads) ProtoMessage() {}
 
 func (x *JobsLoads) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[17]
+	mi := &file_job_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -943,7 +995,7 @@ func (x *JobsLoads) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsLoads.ProtoReflect.Descriptor instead.
 func (*JobsLoads) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{17}
+	return file_job_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *JobsLoads) GetLoads() []*work.Load {
@@ -963,7 +1015,7 @@ type JobsRegisterRequest struct {
 
 func (x *JobsRegisterRequest) Reset() {
 	*x = JobsRegisterRequest{}
-	mi := &file_job_service_proto_msgTypes[18]
+	mi := &file_job_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -975,7 +1027,7 @@ func (x *JobsRegisterRequest) String() string {
 func (*JobsRegisterRequest) ProtoMessage() {}
 
 func (x *JobsRegisterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[18]
+	mi := &file_job_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -988,7 +1040,7 @@ func (x *JobsRegisterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsRegisterRequest.ProtoReflect.Descriptor instead.
 func (*JobsRegisterRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{18}
+	return file_job_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *JobsRegisterRequest) GetHeader() *Header {
@@ -1014,7 +1066,7 @@ type JobsRegisterReply struct {
 
 func (x *JobsRegisterReply) Reset() {
 	*x = JobsRegisterReply{}
-	mi := &file_job_service_proto_msgTypes[19]
+	mi := &file_job_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1026,7 +1078,7 @@ func (x *JobsRegisterReply) String() string {
 func (*JobsRegisterReply) ProtoMessage() {}
 
 func (x *JobsRegisterReply) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[19]
+	mi := &file_job_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1039,7 +1091,7 @@ func (x *JobsRegisterReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsRegisterReply.ProtoReflect.Descriptor instead.
 func (*JobsRegisterReply) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{19}
+	return file_job_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *JobsRegisterReply) GetEpoch() uint64 {
@@ -1059,7 +1111,7 @@ type JobsSyncRequest struct {
 
 func (x *JobsSyncRequest) Reset() {
 	*x = JobsSyncRequest{}
-	mi := &file_job_service_proto_msgTypes[20]
+	mi := &file_job_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1071,7 +1123,7 @@ func (x *JobsSyncRequest) String() string {
 func (*JobsSyncRequest) ProtoMessage() {}
 
 func (x *JobsSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[20]
+	mi := &file_job_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1084,7 +1136,7 @@ func (x *JobsSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsSyncRequest.ProtoReflect.Descriptor instead.
 func (*JobsSyncRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{20}
+	return file_job_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *JobsSyncRequest) GetHeader() *Header {
@@ -1111,7 +1163,7 @@ type JobsReportRequest struct {
 
 func (x *JobsReportRequest) Reset() {
 	*x = JobsReportRequest{}
-	mi := &file_job_service_proto_msgTypes[21]
+	mi := &file_job_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1123,7 +1175,7 @@ func (x *JobsReportRequest) String() string {
 func (*JobsReportRequest) ProtoMessage() {}
 
 func (x *JobsReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[21]
+	mi := &file_job_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1136,7 +1188,7 @@ func (x *JobsReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsReportRequest.ProtoReflect.Descriptor instead.
 func (*JobsReportRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{21}
+	return file_job_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *JobsReportRequest) GetHeader() *Header {
@@ -1163,7 +1215,7 @@ type AttemptsLookRequest struct {
 
 func (x *AttemptsLookRequest) Reset() {
 	*x = AttemptsLookRequest{}
-	mi := &file_job_service_proto_msgTypes[22]
+	mi := &file_job_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1175,7 +1227,7 @@ func (x *AttemptsLookRequest) String() string {
 func (*AttemptsLookRequest) ProtoMessage() {}
 
 func (x *AttemptsLookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[22]
+	mi := &file_job_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1188,7 +1240,7 @@ func (x *AttemptsLookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttemptsLookRequest.ProtoReflect.Descriptor instead.
 func (*AttemptsLookRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{22}
+	return file_job_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *AttemptsLookRequest) GetHeader() *Header {
@@ -1215,7 +1267,7 @@ type AttemptsExecRequest struct {
 
 func (x *AttemptsExecRequest) Reset() {
 	*x = AttemptsExecRequest{}
-	mi := &file_job_service_proto_msgTypes[23]
+	mi := &file_job_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1227,7 +1279,7 @@ func (x *AttemptsExecRequest) String() string {
 func (*AttemptsExecRequest) ProtoMessage() {}
 
 func (x *AttemptsExecRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[23]
+	mi := &file_job_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1240,7 +1292,7 @@ func (x *AttemptsExecRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttemptsExecRequest.ProtoReflect.Descriptor instead.
 func (*AttemptsExecRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{23}
+	return file_job_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *AttemptsExecRequest) GetHeader() *Header {
@@ -1267,7 +1319,7 @@ type JobsPlacedRequest struct {
 
 func (x *JobsPlacedRequest) Reset() {
 	*x = JobsPlacedRequest{}
-	mi := &file_job_service_proto_msgTypes[24]
+	mi := &file_job_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1279,7 +1331,7 @@ func (x *JobsPlacedRequest) String() string {
 func (*JobsPlacedRequest) ProtoMessage() {}
 
 func (x *JobsPlacedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[24]
+	mi := &file_job_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1292,7 +1344,7 @@ func (x *JobsPlacedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsPlacedRequest.ProtoReflect.Descriptor instead.
 func (*JobsPlacedRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{24}
+	return file_job_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *JobsPlacedRequest) GetHeader() *Header {
@@ -1318,7 +1370,7 @@ type JobsPlaced struct {
 
 func (x *JobsPlaced) Reset() {
 	*x = JobsPlaced{}
-	mi := &file_job_service_proto_msgTypes[25]
+	mi := &file_job_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1330,7 +1382,7 @@ func (x *JobsPlaced) String() string {
 func (*JobsPlaced) ProtoMessage() {}
 
 func (x *JobsPlaced) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[25]
+	mi := &file_job_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1343,7 +1395,7 @@ func (x *JobsPlaced) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsPlaced.ProtoReflect.Descriptor instead.
 func (*JobsPlaced) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{25}
+	return file_job_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *JobsPlaced) GetPlaced() []*work.Placed {
@@ -1368,7 +1420,7 @@ type JobsOpenVolumesRequest struct {
 
 func (x *JobsOpenVolumesRequest) Reset() {
 	*x = JobsOpenVolumesRequest{}
-	mi := &file_job_service_proto_msgTypes[26]
+	mi := &file_job_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1380,7 +1432,7 @@ func (x *JobsOpenVolumesRequest) String() string {
 func (*JobsOpenVolumesRequest) ProtoMessage() {}
 
 func (x *JobsOpenVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[26]
+	mi := &file_job_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1393,7 +1445,7 @@ func (x *JobsOpenVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsOpenVolumesRequest.ProtoReflect.Descriptor instead.
 func (*JobsOpenVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{26}
+	return file_job_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *JobsOpenVolumesRequest) GetHeader() *Header {
@@ -1455,7 +1507,7 @@ type JobsVolumes struct {
 
 func (x *JobsVolumes) Reset() {
 	*x = JobsVolumes{}
-	mi := &file_job_service_proto_msgTypes[27]
+	mi := &file_job_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1467,7 +1519,7 @@ func (x *JobsVolumes) String() string {
 func (*JobsVolumes) ProtoMessage() {}
 
 func (x *JobsVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[27]
+	mi := &file_job_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1480,7 +1532,7 @@ func (x *JobsVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsVolumes.ProtoReflect.Descriptor instead.
 func (*JobsVolumes) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{27}
+	return file_job_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *JobsVolumes) GetVolumes() []*work.Volume {
@@ -1510,7 +1562,7 @@ type JobsAttachDiskRequest struct {
 
 func (x *JobsAttachDiskRequest) Reset() {
 	*x = JobsAttachDiskRequest{}
-	mi := &file_job_service_proto_msgTypes[28]
+	mi := &file_job_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1522,7 +1574,7 @@ func (x *JobsAttachDiskRequest) String() string {
 func (*JobsAttachDiskRequest) ProtoMessage() {}
 
 func (x *JobsAttachDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[28]
+	mi := &file_job_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1535,7 +1587,7 @@ func (x *JobsAttachDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsAttachDiskRequest.ProtoReflect.Descriptor instead.
 func (*JobsAttachDiskRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{28}
+	return file_job_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *JobsAttachDiskRequest) GetHeader() *Header {
@@ -1582,7 +1634,7 @@ type JobsDiskToken struct {
 
 func (x *JobsDiskToken) Reset() {
 	*x = JobsDiskToken{}
-	mi := &file_job_service_proto_msgTypes[29]
+	mi := &file_job_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1594,7 +1646,7 @@ func (x *JobsDiskToken) String() string {
 func (*JobsDiskToken) ProtoMessage() {}
 
 func (x *JobsDiskToken) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[29]
+	mi := &file_job_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1607,7 +1659,7 @@ func (x *JobsDiskToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsDiskToken.ProtoReflect.Descriptor instead.
 func (*JobsDiskToken) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{29}
+	return file_job_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *JobsDiskToken) GetToken() uint64 {
@@ -1627,7 +1679,7 @@ type JobsRemoveVolumeRequest struct {
 
 func (x *JobsRemoveVolumeRequest) Reset() {
 	*x = JobsRemoveVolumeRequest{}
-	mi := &file_job_service_proto_msgTypes[30]
+	mi := &file_job_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1639,7 +1691,7 @@ func (x *JobsRemoveVolumeRequest) String() string {
 func (*JobsRemoveVolumeRequest) ProtoMessage() {}
 
 func (x *JobsRemoveVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[30]
+	mi := &file_job_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1652,7 +1704,7 @@ func (x *JobsRemoveVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsRemoveVolumeRequest.ProtoReflect.Descriptor instead.
 func (*JobsRemoveVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{30}
+	return file_job_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *JobsRemoveVolumeRequest) GetHeader() *Header {
@@ -1680,7 +1732,7 @@ type JobsImagesRequest struct {
 
 func (x *JobsImagesRequest) Reset() {
 	*x = JobsImagesRequest{}
-	mi := &file_job_service_proto_msgTypes[31]
+	mi := &file_job_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1692,7 +1744,7 @@ func (x *JobsImagesRequest) String() string {
 func (*JobsImagesRequest) ProtoMessage() {}
 
 func (x *JobsImagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[31]
+	mi := &file_job_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1705,7 +1757,7 @@ func (x *JobsImagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsImagesRequest.ProtoReflect.Descriptor instead.
 func (*JobsImagesRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{31}
+	return file_job_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *JobsImagesRequest) GetHeader() *Header {
@@ -1741,7 +1793,7 @@ type JobsImages struct {
 
 func (x *JobsImages) Reset() {
 	*x = JobsImages{}
-	mi := &file_job_service_proto_msgTypes[32]
+	mi := &file_job_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1753,7 +1805,7 @@ func (x *JobsImages) String() string {
 func (*JobsImages) ProtoMessage() {}
 
 func (x *JobsImages) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[32]
+	mi := &file_job_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1766,7 +1818,7 @@ func (x *JobsImages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsImages.ProtoReflect.Descriptor instead.
 func (*JobsImages) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{32}
+	return file_job_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *JobsImages) GetStore() string {
@@ -1815,7 +1867,7 @@ type JobsBatchesRequest struct {
 
 func (x *JobsBatchesRequest) Reset() {
 	*x = JobsBatchesRequest{}
-	mi := &file_job_service_proto_msgTypes[33]
+	mi := &file_job_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1827,7 +1879,7 @@ func (x *JobsBatchesRequest) String() string {
 func (*JobsBatchesRequest) ProtoMessage() {}
 
 func (x *JobsBatchesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[33]
+	mi := &file_job_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1840,7 +1892,7 @@ func (x *JobsBatchesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsBatchesRequest.ProtoReflect.Descriptor instead.
 func (*JobsBatchesRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{33}
+	return file_job_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *JobsBatchesRequest) GetHeader() *Header {
@@ -1910,7 +1962,7 @@ type JobsBatches struct {
 
 func (x *JobsBatches) Reset() {
 	*x = JobsBatches{}
-	mi := &file_job_service_proto_msgTypes[34]
+	mi := &file_job_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1922,7 +1974,7 @@ func (x *JobsBatches) String() string {
 func (*JobsBatches) ProtoMessage() {}
 
 func (x *JobsBatches) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[34]
+	mi := &file_job_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1935,7 +1987,7 @@ func (x *JobsBatches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsBatches.ProtoReflect.Descriptor instead.
 func (*JobsBatches) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{34}
+	return file_job_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *JobsBatches) GetBatches() []*JobsBatches_Batch {
@@ -1969,7 +2021,7 @@ type JobsImages_Use struct {
 
 func (x *JobsImages_Use) Reset() {
 	*x = JobsImages_Use{}
-	mi := &file_job_service_proto_msgTypes[37]
+	mi := &file_job_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1981,7 +2033,7 @@ func (x *JobsImages_Use) String() string {
 func (*JobsImages_Use) ProtoMessage() {}
 
 func (x *JobsImages_Use) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[37]
+	mi := &file_job_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1994,7 +2046,7 @@ func (x *JobsImages_Use) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsImages_Use.ProtoReflect.Descriptor instead.
 func (*JobsImages_Use) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{32, 0}
+	return file_job_service_proto_rawDescGZIP(), []int{33, 0}
 }
 
 func (x *JobsImages_Use) GetJob() string {
@@ -2022,7 +2074,7 @@ type JobsBatchesRequest_Position struct {
 
 func (x *JobsBatchesRequest_Position) Reset() {
 	*x = JobsBatchesRequest_Position{}
-	mi := &file_job_service_proto_msgTypes[38]
+	mi := &file_job_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2034,7 +2086,7 @@ func (x *JobsBatchesRequest_Position) String() string {
 func (*JobsBatchesRequest_Position) ProtoMessage() {}
 
 func (x *JobsBatchesRequest_Position) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[38]
+	mi := &file_job_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2047,7 +2099,7 @@ func (x *JobsBatchesRequest_Position) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsBatchesRequest_Position.ProtoReflect.Descriptor instead.
 func (*JobsBatchesRequest_Position) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{33, 0}
+	return file_job_service_proto_rawDescGZIP(), []int{34, 0}
 }
 
 func (x *JobsBatchesRequest_Position) GetEndedMs() int64 {
@@ -2078,7 +2130,7 @@ type JobsBatches_Batch struct {
 
 func (x *JobsBatches_Batch) Reset() {
 	*x = JobsBatches_Batch{}
-	mi := &file_job_service_proto_msgTypes[39]
+	mi := &file_job_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2090,7 +2142,7 @@ func (x *JobsBatches_Batch) String() string {
 func (*JobsBatches_Batch) ProtoMessage() {}
 
 func (x *JobsBatches_Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[39]
+	mi := &file_job_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2103,7 +2155,7 @@ func (x *JobsBatches_Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsBatches_Batch.ProtoReflect.Descriptor instead.
 func (*JobsBatches_Batch) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{34, 0}
+	return file_job_service_proto_rawDescGZIP(), []int{35, 0}
 }
 
 func (x *JobsBatches_Batch) GetJob() *work.Job {
@@ -2194,7 +2246,10 @@ const file_job_service_proto_rawDesc = "" +
 	"\x04from\x18\x04 \x01(\x04R\x04from\x12\x14\n" +
 	"\x05limit\x18\x05 \x01(\rR\x05limit\"/\n" +
 	"\bJobsList\x12#\n" +
-	"\x04jobs\x18\x01 \x03(\v2\x0f.dc.work.v1.JobR\x04jobs\"?\n" +
+	"\x04jobs\x18\x01 \x03(\v2\x0f.dc.work.v1.JobR\x04jobs\"L\n" +
+	"\fJobsRestored\x12(\n" +
+	"\x04jobs\x18\x01 \x03(\v2\x14.dc.work.v1.RestoredR\x04jobs\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"?\n" +
 	"\fJobsVersions\x12/\n" +
 	"\bversions\x18\x01 \x03(\v2\x13.dc.work.v1.VersionR\bversions\"\xa0\x01\n" +
 	"\tJobsTasks\x12&\n" +
@@ -2301,7 +2356,7 @@ const file_job_service_proto_rawDesc = "" +
 	"\n" +
 	"NodesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x012\x9f\v\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x012\xd2\v\n" +
 	"\x04Jobs\x123\n" +
 	"\x06Submit\x12\x18.dc.v1.JobsSubmitRequest\x1a\x0f.dc.v1.JobsText\x122\n" +
 	"\x05Check\x12\x18.dc.v1.JobsSubmitRequest\x1a\x0f.dc.v1.JobsText\x121\n" +
@@ -2331,7 +2386,8 @@ const file_job_service_proto_rawDesc = "" +
 	"\aBatches\x12\x19.dc.v1.JobsBatchesRequest\x1a\x12.dc.v1.JobsBatches\x121\n" +
 	"\x05Chown\x12\x17.dc.v1.JobsChownRequest\x1a\x0f.dc.v1.JobsText\x12A\n" +
 	"\n" +
-	"Dependents\x12\x1c.dc.v1.JobsDependentsRequest\x1a\x15.dc.v1.JobsDependents2\x7f\n" +
+	"Dependents\x12\x1c.dc.v1.JobsDependentsRequest\x1a\x15.dc.v1.JobsDependents\x121\n" +
+	"\bRestored\x12\x10.dc.v1.JobsQuery\x1a\x13.dc.v1.JobsRestored2\x7f\n" +
 	"\bAttempts\x125\n" +
 	"\x04Look\x12\x1a.dc.v1.AttemptsLookRequest\x1a\x11.dc.work.v1.Sight\x12<\n" +
 	"\x04Exec\x12\x1a.dc.v1.AttemptsExecRequest\x1a\x16.dc.work.v1.ExecOutput0\x012\x82\x01\n" +
@@ -2351,7 +2407,7 @@ func file_job_service_proto_rawDescGZIP() []byte {
 	return file_job_service_proto_rawDescData
 }
 
-var file_job_service_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_job_service_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_job_service_proto_goTypes = []any{
 	(*LeasesBeginRequest)(nil),          // 0: dc.v1.LeasesBeginRequest
 	(*LeasesBeginReply)(nil),            // 1: dc.v1.LeasesBeginReply
@@ -2366,173 +2422,178 @@ var file_job_service_proto_goTypes = []any{
 	(*JobsConfigureRequest)(nil),        // 10: dc.v1.JobsConfigureRequest
 	(*JobsQuery)(nil),                   // 11: dc.v1.JobsQuery
 	(*JobsList)(nil),                    // 12: dc.v1.JobsList
-	(*JobsVersions)(nil),                // 13: dc.v1.JobsVersions
-	(*JobsTasks)(nil),                   // 14: dc.v1.JobsTasks
-	(*JobsEvents)(nil),                  // 15: dc.v1.JobsEvents
-	(*JobsEndpoints)(nil),               // 16: dc.v1.JobsEndpoints
-	(*JobsLoads)(nil),                   // 17: dc.v1.JobsLoads
-	(*JobsRegisterRequest)(nil),         // 18: dc.v1.JobsRegisterRequest
-	(*JobsRegisterReply)(nil),           // 19: dc.v1.JobsRegisterReply
-	(*JobsSyncRequest)(nil),             // 20: dc.v1.JobsSyncRequest
-	(*JobsReportRequest)(nil),           // 21: dc.v1.JobsReportRequest
-	(*AttemptsLookRequest)(nil),         // 22: dc.v1.AttemptsLookRequest
-	(*AttemptsExecRequest)(nil),         // 23: dc.v1.AttemptsExecRequest
-	(*JobsPlacedRequest)(nil),           // 24: dc.v1.JobsPlacedRequest
-	(*JobsPlaced)(nil),                  // 25: dc.v1.JobsPlaced
-	(*JobsOpenVolumesRequest)(nil),      // 26: dc.v1.JobsOpenVolumesRequest
-	(*JobsVolumes)(nil),                 // 27: dc.v1.JobsVolumes
-	(*JobsAttachDiskRequest)(nil),       // 28: dc.v1.JobsAttachDiskRequest
-	(*JobsDiskToken)(nil),               // 29: dc.v1.JobsDiskToken
-	(*JobsRemoveVolumeRequest)(nil),     // 30: dc.v1.JobsRemoveVolumeRequest
-	(*JobsImagesRequest)(nil),           // 31: dc.v1.JobsImagesRequest
-	(*JobsImages)(nil),                  // 32: dc.v1.JobsImages
-	(*JobsBatchesRequest)(nil),          // 33: dc.v1.JobsBatchesRequest
-	(*JobsBatches)(nil),                 // 34: dc.v1.JobsBatches
-	nil,                                 // 35: dc.v1.JobsTasks.NodesEntry
-	nil,                                 // 36: dc.v1.JobsEvents.NodesEntry
-	(*JobsImages_Use)(nil),              // 37: dc.v1.JobsImages.Use
-	(*JobsBatchesRequest_Position)(nil), // 38: dc.v1.JobsBatchesRequest.Position
-	(*JobsBatches_Batch)(nil),           // 39: dc.v1.JobsBatches.Batch
-	nil,                                 // 40: dc.v1.JobsBatches.NodesEntry
-	(*Header)(nil),                      // 41: dc.v1.Header
-	(*work.Attempt)(nil),                // 42: dc.work.v1.Attempt
-	(*work.Control)(nil),                // 43: dc.work.v1.Control
-	(*work.Settings)(nil),               // 44: dc.work.v1.Settings
-	(*work.Job)(nil),                    // 45: dc.work.v1.Job
-	(*work.Version)(nil),                // 46: dc.work.v1.Version
-	(*work.Task)(nil),                   // 47: dc.work.v1.Task
-	(*work.Events)(nil),                 // 48: dc.work.v1.Events
-	(*work.Endpoint)(nil),               // 49: dc.work.v1.Endpoint
-	(*work.Load)(nil),                   // 50: dc.work.v1.Load
-	(*work.Node)(nil),                   // 51: dc.work.v1.Node
-	(*work.Heartbeat)(nil),              // 52: dc.work.v1.Heartbeat
-	(*work.Outcome)(nil),                // 53: dc.work.v1.Outcome
-	(*work.Look)(nil),                   // 54: dc.work.v1.Look
-	(*work.Exec)(nil),                   // 55: dc.work.v1.Exec
-	(*work.Placed)(nil),                 // 56: dc.work.v1.Placed
-	(*work.Owner)(nil),                  // 57: dc.work.v1.Owner
-	(*work.Volume)(nil),                 // 58: dc.work.v1.Volume
-	(*work.LocalVolume)(nil),            // 59: dc.work.v1.LocalVolume
-	(*work.Sbatch)(nil),                 // 60: dc.work.v1.Sbatch
-	(*work.Orders)(nil),                 // 61: dc.work.v1.Orders
-	(*work.Sight)(nil),                  // 62: dc.work.v1.Sight
-	(*work.ExecOutput)(nil),             // 63: dc.work.v1.ExecOutput
+	(*JobsRestored)(nil),                // 13: dc.v1.JobsRestored
+	(*JobsVersions)(nil),                // 14: dc.v1.JobsVersions
+	(*JobsTasks)(nil),                   // 15: dc.v1.JobsTasks
+	(*JobsEvents)(nil),                  // 16: dc.v1.JobsEvents
+	(*JobsEndpoints)(nil),               // 17: dc.v1.JobsEndpoints
+	(*JobsLoads)(nil),                   // 18: dc.v1.JobsLoads
+	(*JobsRegisterRequest)(nil),         // 19: dc.v1.JobsRegisterRequest
+	(*JobsRegisterReply)(nil),           // 20: dc.v1.JobsRegisterReply
+	(*JobsSyncRequest)(nil),             // 21: dc.v1.JobsSyncRequest
+	(*JobsReportRequest)(nil),           // 22: dc.v1.JobsReportRequest
+	(*AttemptsLookRequest)(nil),         // 23: dc.v1.AttemptsLookRequest
+	(*AttemptsExecRequest)(nil),         // 24: dc.v1.AttemptsExecRequest
+	(*JobsPlacedRequest)(nil),           // 25: dc.v1.JobsPlacedRequest
+	(*JobsPlaced)(nil),                  // 26: dc.v1.JobsPlaced
+	(*JobsOpenVolumesRequest)(nil),      // 27: dc.v1.JobsOpenVolumesRequest
+	(*JobsVolumes)(nil),                 // 28: dc.v1.JobsVolumes
+	(*JobsAttachDiskRequest)(nil),       // 29: dc.v1.JobsAttachDiskRequest
+	(*JobsDiskToken)(nil),               // 30: dc.v1.JobsDiskToken
+	(*JobsRemoveVolumeRequest)(nil),     // 31: dc.v1.JobsRemoveVolumeRequest
+	(*JobsImagesRequest)(nil),           // 32: dc.v1.JobsImagesRequest
+	(*JobsImages)(nil),                  // 33: dc.v1.JobsImages
+	(*JobsBatchesRequest)(nil),          // 34: dc.v1.JobsBatchesRequest
+	(*JobsBatches)(nil),                 // 35: dc.v1.JobsBatches
+	nil,                                 // 36: dc.v1.JobsTasks.NodesEntry
+	nil,                                 // 37: dc.v1.JobsEvents.NodesEntry
+	(*JobsImages_Use)(nil),              // 38: dc.v1.JobsImages.Use
+	(*JobsBatchesRequest_Position)(nil), // 39: dc.v1.JobsBatchesRequest.Position
+	(*JobsBatches_Batch)(nil),           // 40: dc.v1.JobsBatches.Batch
+	nil,                                 // 41: dc.v1.JobsBatches.NodesEntry
+	(*Header)(nil),                      // 42: dc.v1.Header
+	(*work.Attempt)(nil),                // 43: dc.work.v1.Attempt
+	(*work.Control)(nil),                // 44: dc.work.v1.Control
+	(*work.Settings)(nil),               // 45: dc.work.v1.Settings
+	(*work.Job)(nil),                    // 46: dc.work.v1.Job
+	(*work.Restored)(nil),               // 47: dc.work.v1.Restored
+	(*work.Version)(nil),                // 48: dc.work.v1.Version
+	(*work.Task)(nil),                   // 49: dc.work.v1.Task
+	(*work.Events)(nil),                 // 50: dc.work.v1.Events
+	(*work.Endpoint)(nil),               // 51: dc.work.v1.Endpoint
+	(*work.Load)(nil),                   // 52: dc.work.v1.Load
+	(*work.Node)(nil),                   // 53: dc.work.v1.Node
+	(*work.Heartbeat)(nil),              // 54: dc.work.v1.Heartbeat
+	(*work.Outcome)(nil),                // 55: dc.work.v1.Outcome
+	(*work.Look)(nil),                   // 56: dc.work.v1.Look
+	(*work.Exec)(nil),                   // 57: dc.work.v1.Exec
+	(*work.Placed)(nil),                 // 58: dc.work.v1.Placed
+	(*work.Owner)(nil),                  // 59: dc.work.v1.Owner
+	(*work.Volume)(nil),                 // 60: dc.work.v1.Volume
+	(*work.LocalVolume)(nil),            // 61: dc.work.v1.LocalVolume
+	(*work.Sbatch)(nil),                 // 62: dc.work.v1.Sbatch
+	(*work.Orders)(nil),                 // 63: dc.work.v1.Orders
+	(*work.Sight)(nil),                  // 64: dc.work.v1.Sight
+	(*work.ExecOutput)(nil),             // 65: dc.work.v1.ExecOutput
 }
 var file_job_service_proto_depIdxs = []int32{
-	41, // 0: dc.v1.LeasesBeginRequest.header:type_name -> dc.v1.Header
-	41, // 1: dc.v1.LeasesRenewRequest.header:type_name -> dc.v1.Header
-	42, // 2: dc.v1.LeasesRenewRequest.attempts:type_name -> dc.work.v1.Attempt
-	41, // 3: dc.v1.JobsSubmitRequest.header:type_name -> dc.v1.Header
-	41, // 4: dc.v1.JobsControlRequest.header:type_name -> dc.v1.Header
-	43, // 5: dc.v1.JobsControlRequest.control:type_name -> dc.work.v1.Control
-	41, // 6: dc.v1.JobsChownRequest.header:type_name -> dc.v1.Header
-	41, // 7: dc.v1.JobsDependentsRequest.header:type_name -> dc.v1.Header
-	41, // 8: dc.v1.JobsConfigureRequest.header:type_name -> dc.v1.Header
-	44, // 9: dc.v1.JobsConfigureRequest.change:type_name -> dc.work.v1.Settings
-	41, // 10: dc.v1.JobsQuery.header:type_name -> dc.v1.Header
-	45, // 11: dc.v1.JobsList.jobs:type_name -> dc.work.v1.Job
-	46, // 12: dc.v1.JobsVersions.versions:type_name -> dc.work.v1.Version
-	47, // 13: dc.v1.JobsTasks.tasks:type_name -> dc.work.v1.Task
-	35, // 14: dc.v1.JobsTasks.nodes:type_name -> dc.v1.JobsTasks.NodesEntry
-	48, // 15: dc.v1.JobsEvents.events:type_name -> dc.work.v1.Events
-	36, // 16: dc.v1.JobsEvents.nodes:type_name -> dc.v1.JobsEvents.NodesEntry
-	49, // 17: dc.v1.JobsEndpoints.endpoints:type_name -> dc.work.v1.Endpoint
-	50, // 18: dc.v1.JobsLoads.loads:type_name -> dc.work.v1.Load
-	41, // 19: dc.v1.JobsRegisterRequest.header:type_name -> dc.v1.Header
-	51, // 20: dc.v1.JobsRegisterRequest.node:type_name -> dc.work.v1.Node
-	41, // 21: dc.v1.JobsSyncRequest.header:type_name -> dc.v1.Header
-	52, // 22: dc.v1.JobsSyncRequest.heartbeat:type_name -> dc.work.v1.Heartbeat
-	41, // 23: dc.v1.JobsReportRequest.header:type_name -> dc.v1.Header
-	53, // 24: dc.v1.JobsReportRequest.outcomes:type_name -> dc.work.v1.Outcome
-	41, // 25: dc.v1.AttemptsLookRequest.header:type_name -> dc.v1.Header
-	54, // 26: dc.v1.AttemptsLookRequest.look:type_name -> dc.work.v1.Look
-	41, // 27: dc.v1.AttemptsExecRequest.header:type_name -> dc.v1.Header
-	55, // 28: dc.v1.AttemptsExecRequest.exec:type_name -> dc.work.v1.Exec
-	41, // 29: dc.v1.JobsPlacedRequest.header:type_name -> dc.v1.Header
-	56, // 30: dc.v1.JobsPlaced.placed:type_name -> dc.work.v1.Placed
-	41, // 31: dc.v1.JobsOpenVolumesRequest.header:type_name -> dc.v1.Header
-	57, // 32: dc.v1.JobsOpenVolumesRequest.user:type_name -> dc.work.v1.Owner
-	58, // 33: dc.v1.JobsVolumes.volumes:type_name -> dc.work.v1.Volume
-	59, // 34: dc.v1.JobsVolumes.local:type_name -> dc.work.v1.LocalVolume
-	41, // 35: dc.v1.JobsAttachDiskRequest.header:type_name -> dc.v1.Header
-	41, // 36: dc.v1.JobsRemoveVolumeRequest.header:type_name -> dc.v1.Header
-	41, // 37: dc.v1.JobsImagesRequest.header:type_name -> dc.v1.Header
-	37, // 38: dc.v1.JobsImages.uses:type_name -> dc.v1.JobsImages.Use
-	41, // 39: dc.v1.JobsBatchesRequest.header:type_name -> dc.v1.Header
-	38, // 40: dc.v1.JobsBatchesRequest.from:type_name -> dc.v1.JobsBatchesRequest.Position
-	39, // 41: dc.v1.JobsBatches.batches:type_name -> dc.v1.JobsBatches.Batch
-	40, // 42: dc.v1.JobsBatches.nodes:type_name -> dc.v1.JobsBatches.NodesEntry
-	38, // 43: dc.v1.JobsBatches.next:type_name -> dc.v1.JobsBatchesRequest.Position
-	45, // 44: dc.v1.JobsBatches.Batch.job:type_name -> dc.work.v1.Job
-	60, // 45: dc.v1.JobsBatches.Batch.summary:type_name -> dc.work.v1.Sbatch
-	47, // 46: dc.v1.JobsBatches.Batch.tasks:type_name -> dc.work.v1.Task
-	5,  // 47: dc.v1.Jobs.Submit:input_type -> dc.v1.JobsSubmitRequest
-	5,  // 48: dc.v1.Jobs.Check:input_type -> dc.v1.JobsSubmitRequest
-	5,  // 49: dc.v1.Jobs.Plan:input_type -> dc.v1.JobsSubmitRequest
-	6,  // 50: dc.v1.Jobs.Control:input_type -> dc.v1.JobsControlRequest
-	10, // 51: dc.v1.Jobs.Configure:input_type -> dc.v1.JobsConfigureRequest
-	11, // 52: dc.v1.Jobs.Get:input_type -> dc.v1.JobsQuery
-	11, // 53: dc.v1.Jobs.List:input_type -> dc.v1.JobsQuery
-	11, // 54: dc.v1.Jobs.Runs:input_type -> dc.v1.JobsQuery
-	11, // 55: dc.v1.Jobs.Versions:input_type -> dc.v1.JobsQuery
-	11, // 56: dc.v1.Jobs.Tasks:input_type -> dc.v1.JobsQuery
-	11, // 57: dc.v1.Jobs.Events:input_type -> dc.v1.JobsQuery
-	11, // 58: dc.v1.Jobs.Await:input_type -> dc.v1.JobsQuery
-	11, // 59: dc.v1.Jobs.Why:input_type -> dc.v1.JobsQuery
-	11, // 60: dc.v1.Jobs.Endpoints:input_type -> dc.v1.JobsQuery
-	11, // 61: dc.v1.Jobs.Loads:input_type -> dc.v1.JobsQuery
-	18, // 62: dc.v1.Jobs.Register:input_type -> dc.v1.JobsRegisterRequest
-	20, // 63: dc.v1.Jobs.Sync:input_type -> dc.v1.JobsSyncRequest
-	21, // 64: dc.v1.Jobs.Report:input_type -> dc.v1.JobsReportRequest
-	24, // 65: dc.v1.Jobs.Placed:input_type -> dc.v1.JobsPlacedRequest
-	26, // 66: dc.v1.Jobs.OpenVolumes:input_type -> dc.v1.JobsOpenVolumesRequest
-	11, // 67: dc.v1.Jobs.Volumes:input_type -> dc.v1.JobsQuery
-	30, // 68: dc.v1.Jobs.RemoveVolume:input_type -> dc.v1.JobsRemoveVolumeRequest
-	28, // 69: dc.v1.Jobs.AttachDisk:input_type -> dc.v1.JobsAttachDiskRequest
-	31, // 70: dc.v1.Jobs.Images:input_type -> dc.v1.JobsImagesRequest
-	33, // 71: dc.v1.Jobs.Batches:input_type -> dc.v1.JobsBatchesRequest
-	7,  // 72: dc.v1.Jobs.Chown:input_type -> dc.v1.JobsChownRequest
-	8,  // 73: dc.v1.Jobs.Dependents:input_type -> dc.v1.JobsDependentsRequest
-	22, // 74: dc.v1.Attempts.Look:input_type -> dc.v1.AttemptsLookRequest
-	23, // 75: dc.v1.Attempts.Exec:input_type -> dc.v1.AttemptsExecRequest
-	0,  // 76: dc.v1.Leases.Begin:input_type -> dc.v1.LeasesBeginRequest
-	2,  // 77: dc.v1.Leases.Renew:input_type -> dc.v1.LeasesRenewRequest
-	4,  // 78: dc.v1.Jobs.Submit:output_type -> dc.v1.JobsText
-	4,  // 79: dc.v1.Jobs.Check:output_type -> dc.v1.JobsText
-	4,  // 80: dc.v1.Jobs.Plan:output_type -> dc.v1.JobsText
-	4,  // 81: dc.v1.Jobs.Control:output_type -> dc.v1.JobsText
-	44, // 82: dc.v1.Jobs.Configure:output_type -> dc.work.v1.Settings
-	45, // 83: dc.v1.Jobs.Get:output_type -> dc.work.v1.Job
-	12, // 84: dc.v1.Jobs.List:output_type -> dc.v1.JobsList
-	12, // 85: dc.v1.Jobs.Runs:output_type -> dc.v1.JobsList
-	13, // 86: dc.v1.Jobs.Versions:output_type -> dc.v1.JobsVersions
-	14, // 87: dc.v1.Jobs.Tasks:output_type -> dc.v1.JobsTasks
-	15, // 88: dc.v1.Jobs.Events:output_type -> dc.v1.JobsEvents
-	45, // 89: dc.v1.Jobs.Await:output_type -> dc.work.v1.Job
-	4,  // 90: dc.v1.Jobs.Why:output_type -> dc.v1.JobsText
-	16, // 91: dc.v1.Jobs.Endpoints:output_type -> dc.v1.JobsEndpoints
-	17, // 92: dc.v1.Jobs.Loads:output_type -> dc.v1.JobsLoads
-	19, // 93: dc.v1.Jobs.Register:output_type -> dc.v1.JobsRegisterReply
-	61, // 94: dc.v1.Jobs.Sync:output_type -> dc.work.v1.Orders
-	4,  // 95: dc.v1.Jobs.Report:output_type -> dc.v1.JobsText
-	25, // 96: dc.v1.Jobs.Placed:output_type -> dc.v1.JobsPlaced
-	27, // 97: dc.v1.Jobs.OpenVolumes:output_type -> dc.v1.JobsVolumes
-	27, // 98: dc.v1.Jobs.Volumes:output_type -> dc.v1.JobsVolumes
-	4,  // 99: dc.v1.Jobs.RemoveVolume:output_type -> dc.v1.JobsText
-	29, // 100: dc.v1.Jobs.AttachDisk:output_type -> dc.v1.JobsDiskToken
-	32, // 101: dc.v1.Jobs.Images:output_type -> dc.v1.JobsImages
-	34, // 102: dc.v1.Jobs.Batches:output_type -> dc.v1.JobsBatches
-	4,  // 103: dc.v1.Jobs.Chown:output_type -> dc.v1.JobsText
-	9,  // 104: dc.v1.Jobs.Dependents:output_type -> dc.v1.JobsDependents
-	62, // 105: dc.v1.Attempts.Look:output_type -> dc.work.v1.Sight
-	63, // 106: dc.v1.Attempts.Exec:output_type -> dc.work.v1.ExecOutput
-	1,  // 107: dc.v1.Leases.Begin:output_type -> dc.v1.LeasesBeginReply
-	3,  // 108: dc.v1.Leases.Renew:output_type -> dc.v1.LeasesRenewReply
-	78, // [78:109] is the sub-list for method output_type
-	47, // [47:78] is the sub-list for method input_type
-	47, // [47:47] is the sub-list for extension type_name
-	47, // [47:47] is the sub-list for extension extendee
-	0,  // [0:47] is the sub-list for field type_name
+	42, // 0: dc.v1.LeasesBeginRequest.header:type_name -> dc.v1.Header
+	42, // 1: dc.v1.LeasesRenewRequest.header:type_name -> dc.v1.Header
+	43, // 2: dc.v1.LeasesRenewRequest.attempts:type_name -> dc.work.v1.Attempt
+	42, // 3: dc.v1.JobsSubmitRequest.header:type_name -> dc.v1.Header
+	42, // 4: dc.v1.JobsControlRequest.header:type_name -> dc.v1.Header
+	44, // 5: dc.v1.JobsControlRequest.control:type_name -> dc.work.v1.Control
+	42, // 6: dc.v1.JobsChownRequest.header:type_name -> dc.v1.Header
+	42, // 7: dc.v1.JobsDependentsRequest.header:type_name -> dc.v1.Header
+	42, // 8: dc.v1.JobsConfigureRequest.header:type_name -> dc.v1.Header
+	45, // 9: dc.v1.JobsConfigureRequest.change:type_name -> dc.work.v1.Settings
+	42, // 10: dc.v1.JobsQuery.header:type_name -> dc.v1.Header
+	46, // 11: dc.v1.JobsList.jobs:type_name -> dc.work.v1.Job
+	47, // 12: dc.v1.JobsRestored.jobs:type_name -> dc.work.v1.Restored
+	48, // 13: dc.v1.JobsVersions.versions:type_name -> dc.work.v1.Version
+	49, // 14: dc.v1.JobsTasks.tasks:type_name -> dc.work.v1.Task
+	36, // 15: dc.v1.JobsTasks.nodes:type_name -> dc.v1.JobsTasks.NodesEntry
+	50, // 16: dc.v1.JobsEvents.events:type_name -> dc.work.v1.Events
+	37, // 17: dc.v1.JobsEvents.nodes:type_name -> dc.v1.JobsEvents.NodesEntry
+	51, // 18: dc.v1.JobsEndpoints.endpoints:type_name -> dc.work.v1.Endpoint
+	52, // 19: dc.v1.JobsLoads.loads:type_name -> dc.work.v1.Load
+	42, // 20: dc.v1.JobsRegisterRequest.header:type_name -> dc.v1.Header
+	53, // 21: dc.v1.JobsRegisterRequest.node:type_name -> dc.work.v1.Node
+	42, // 22: dc.v1.JobsSyncRequest.header:type_name -> dc.v1.Header
+	54, // 23: dc.v1.JobsSyncRequest.heartbeat:type_name -> dc.work.v1.Heartbeat
+	42, // 24: dc.v1.JobsReportRequest.header:type_name -> dc.v1.Header
+	55, // 25: dc.v1.JobsReportRequest.outcomes:type_name -> dc.work.v1.Outcome
+	42, // 26: dc.v1.AttemptsLookRequest.header:type_name -> dc.v1.Header
+	56, // 27: dc.v1.AttemptsLookRequest.look:type_name -> dc.work.v1.Look
+	42, // 28: dc.v1.AttemptsExecRequest.header:type_name -> dc.v1.Header
+	57, // 29: dc.v1.AttemptsExecRequest.exec:type_name -> dc.work.v1.Exec
+	42, // 30: dc.v1.JobsPlacedRequest.header:type_name -> dc.v1.Header
+	58, // 31: dc.v1.JobsPlaced.placed:type_name -> dc.work.v1.Placed
+	42, // 32: dc.v1.JobsOpenVolumesRequest.header:type_name -> dc.v1.Header
+	59, // 33: dc.v1.JobsOpenVolumesRequest.user:type_name -> dc.work.v1.Owner
+	60, // 34: dc.v1.JobsVolumes.volumes:type_name -> dc.work.v1.Volume
+	61, // 35: dc.v1.JobsVolumes.local:type_name -> dc.work.v1.LocalVolume
+	42, // 36: dc.v1.JobsAttachDiskRequest.header:type_name -> dc.v1.Header
+	42, // 37: dc.v1.JobsRemoveVolumeRequest.header:type_name -> dc.v1.Header
+	42, // 38: dc.v1.JobsImagesRequest.header:type_name -> dc.v1.Header
+	38, // 39: dc.v1.JobsImages.uses:type_name -> dc.v1.JobsImages.Use
+	42, // 40: dc.v1.JobsBatchesRequest.header:type_name -> dc.v1.Header
+	39, // 41: dc.v1.JobsBatchesRequest.from:type_name -> dc.v1.JobsBatchesRequest.Position
+	40, // 42: dc.v1.JobsBatches.batches:type_name -> dc.v1.JobsBatches.Batch
+	41, // 43: dc.v1.JobsBatches.nodes:type_name -> dc.v1.JobsBatches.NodesEntry
+	39, // 44: dc.v1.JobsBatches.next:type_name -> dc.v1.JobsBatchesRequest.Position
+	46, // 45: dc.v1.JobsBatches.Batch.job:type_name -> dc.work.v1.Job
+	62, // 46: dc.v1.JobsBatches.Batch.summary:type_name -> dc.work.v1.Sbatch
+	49, // 47: dc.v1.JobsBatches.Batch.tasks:type_name -> dc.work.v1.Task
+	5,  // 48: dc.v1.Jobs.Submit:input_type -> dc.v1.JobsSubmitRequest
+	5,  // 49: dc.v1.Jobs.Check:input_type -> dc.v1.JobsSubmitRequest
+	5,  // 50: dc.v1.Jobs.Plan:input_type -> dc.v1.JobsSubmitRequest
+	6,  // 51: dc.v1.Jobs.Control:input_type -> dc.v1.JobsControlRequest
+	10, // 52: dc.v1.Jobs.Configure:input_type -> dc.v1.JobsConfigureRequest
+	11, // 53: dc.v1.Jobs.Get:input_type -> dc.v1.JobsQuery
+	11, // 54: dc.v1.Jobs.List:input_type -> dc.v1.JobsQuery
+	11, // 55: dc.v1.Jobs.Runs:input_type -> dc.v1.JobsQuery
+	11, // 56: dc.v1.Jobs.Versions:input_type -> dc.v1.JobsQuery
+	11, // 57: dc.v1.Jobs.Tasks:input_type -> dc.v1.JobsQuery
+	11, // 58: dc.v1.Jobs.Events:input_type -> dc.v1.JobsQuery
+	11, // 59: dc.v1.Jobs.Await:input_type -> dc.v1.JobsQuery
+	11, // 60: dc.v1.Jobs.Why:input_type -> dc.v1.JobsQuery
+	11, // 61: dc.v1.Jobs.Endpoints:input_type -> dc.v1.JobsQuery
+	11, // 62: dc.v1.Jobs.Loads:input_type -> dc.v1.JobsQuery
+	19, // 63: dc.v1.Jobs.Register:input_type -> dc.v1.JobsRegisterRequest
+	21, // 64: dc.v1.Jobs.Sync:input_type -> dc.v1.JobsSyncRequest
+	22, // 65: dc.v1.Jobs.Report:input_type -> dc.v1.JobsReportRequest
+	25, // 66: dc.v1.Jobs.Placed:input_type -> dc.v1.JobsPlacedRequest
+	27, // 67: dc.v1.Jobs.OpenVolumes:input_type -> dc.v1.JobsOpenVolumesRequest
+	11, // 68: dc.v1.Jobs.Volumes:input_type -> dc.v1.JobsQuery
+	31, // 69: dc.v1.Jobs.RemoveVolume:input_type -> dc.v1.JobsRemoveVolumeRequest
+	29, // 70: dc.v1.Jobs.AttachDisk:input_type -> dc.v1.JobsAttachDiskRequest
+	32, // 71: dc.v1.Jobs.Images:input_type -> dc.v1.JobsImagesRequest
+	34, // 72: dc.v1.Jobs.Batches:input_type -> dc.v1.JobsBatchesRequest
+	7,  // 73: dc.v1.Jobs.Chown:input_type -> dc.v1.JobsChownRequest
+	8,  // 74: dc.v1.Jobs.Dependents:input_type -> dc.v1.JobsDependentsRequest
+	11, // 75: dc.v1.Jobs.Restored:input_type -> dc.v1.JobsQuery
+	23, // 76: dc.v1.Attempts.Look:input_type -> dc.v1.AttemptsLookRequest
+	24, // 77: dc.v1.Attempts.Exec:input_type -> dc.v1.AttemptsExecRequest
+	0,  // 78: dc.v1.Leases.Begin:input_type -> dc.v1.LeasesBeginRequest
+	2,  // 79: dc.v1.Leases.Renew:input_type -> dc.v1.LeasesRenewRequest
+	4,  // 80: dc.v1.Jobs.Submit:output_type -> dc.v1.JobsText
+	4,  // 81: dc.v1.Jobs.Check:output_type -> dc.v1.JobsText
+	4,  // 82: dc.v1.Jobs.Plan:output_type -> dc.v1.JobsText
+	4,  // 83: dc.v1.Jobs.Control:output_type -> dc.v1.JobsText
+	45, // 84: dc.v1.Jobs.Configure:output_type -> dc.work.v1.Settings
+	46, // 85: dc.v1.Jobs.Get:output_type -> dc.work.v1.Job
+	12, // 86: dc.v1.Jobs.List:output_type -> dc.v1.JobsList
+	12, // 87: dc.v1.Jobs.Runs:output_type -> dc.v1.JobsList
+	14, // 88: dc.v1.Jobs.Versions:output_type -> dc.v1.JobsVersions
+	15, // 89: dc.v1.Jobs.Tasks:output_type -> dc.v1.JobsTasks
+	16, // 90: dc.v1.Jobs.Events:output_type -> dc.v1.JobsEvents
+	46, // 91: dc.v1.Jobs.Await:output_type -> dc.work.v1.Job
+	4,  // 92: dc.v1.Jobs.Why:output_type -> dc.v1.JobsText
+	17, // 93: dc.v1.Jobs.Endpoints:output_type -> dc.v1.JobsEndpoints
+	18, // 94: dc.v1.Jobs.Loads:output_type -> dc.v1.JobsLoads
+	20, // 95: dc.v1.Jobs.Register:output_type -> dc.v1.JobsRegisterReply
+	63, // 96: dc.v1.Jobs.Sync:output_type -> dc.work.v1.Orders
+	4,  // 97: dc.v1.Jobs.Report:output_type -> dc.v1.JobsText
+	26, // 98: dc.v1.Jobs.Placed:output_type -> dc.v1.JobsPlaced
+	28, // 99: dc.v1.Jobs.OpenVolumes:output_type -> dc.v1.JobsVolumes
+	28, // 100: dc.v1.Jobs.Volumes:output_type -> dc.v1.JobsVolumes
+	4,  // 101: dc.v1.Jobs.RemoveVolume:output_type -> dc.v1.JobsText
+	30, // 102: dc.v1.Jobs.AttachDisk:output_type -> dc.v1.JobsDiskToken
+	33, // 103: dc.v1.Jobs.Images:output_type -> dc.v1.JobsImages
+	35, // 104: dc.v1.Jobs.Batches:output_type -> dc.v1.JobsBatches
+	4,  // 105: dc.v1.Jobs.Chown:output_type -> dc.v1.JobsText
+	9,  // 106: dc.v1.Jobs.Dependents:output_type -> dc.v1.JobsDependents
+	13, // 107: dc.v1.Jobs.Restored:output_type -> dc.v1.JobsRestored
+	64, // 108: dc.v1.Attempts.Look:output_type -> dc.work.v1.Sight
+	65, // 109: dc.v1.Attempts.Exec:output_type -> dc.work.v1.ExecOutput
+	1,  // 110: dc.v1.Leases.Begin:output_type -> dc.v1.LeasesBeginReply
+	3,  // 111: dc.v1.Leases.Renew:output_type -> dc.v1.LeasesRenewReply
+	80, // [80:112] is the sub-list for method output_type
+	48, // [48:80] is the sub-list for method input_type
+	48, // [48:48] is the sub-list for extension type_name
+	48, // [48:48] is the sub-list for extension extendee
+	0,  // [0:48] is the sub-list for field type_name
 }
 
 func init() { file_job_service_proto_init() }
@@ -2541,14 +2602,14 @@ func file_job_service_proto_init() {
 		return
 	}
 	file_header_proto_init()
-	file_job_service_proto_msgTypes[33].OneofWrappers = []any{}
+	file_job_service_proto_msgTypes[34].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_job_service_proto_rawDesc), len(file_job_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   41,
+			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

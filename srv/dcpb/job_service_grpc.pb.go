@@ -49,6 +49,7 @@ const (
 	Jobs_Batches_FullMethodName      = "/dc.v1.Jobs/Batches"
 	Jobs_Chown_FullMethodName        = "/dc.v1.Jobs/Chown"
 	Jobs_Dependents_FullMethodName   = "/dc.v1.Jobs/Dependents"
+	Jobs_Restored_FullMethodName     = "/dc.v1.Jobs/Restored"
 )
 
 // JobsClient is the client API for Jobs service.
@@ -92,6 +93,8 @@ type JobsClient interface {
 	Chown(ctx context.Context, in *JobsChownRequest, opts ...grpc.CallOption) (*JobsText, error)
 	// Dependents names the live jobs that would lose tasks if a user were removed.
 	Dependents(ctx context.Context, in *JobsDependentsRequest, opts ...grpc.CallOption) (*JobsDependents, error)
+	// Restored gives a page of the jobs that a restore has stopped, after name.
+	Restored(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*JobsRestored, error)
 }
 
 type jobsClient struct {
@@ -372,6 +375,16 @@ func (c *jobsClient) Dependents(ctx context.Context, in *JobsDependentsRequest, 
 	return out, nil
 }
 
+func (c *jobsClient) Restored(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*JobsRestored, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(JobsRestored)
+	err := c.cc.Invoke(ctx, Jobs_Restored_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // JobsServer is the server API for Jobs service.
 // All implementations must embed UnimplementedJobsServer
 // for forward compatibility.
@@ -413,6 +426,8 @@ type JobsServer interface {
 	Chown(context.Context, *JobsChownRequest) (*JobsText, error)
 	// Dependents names the live jobs that would lose tasks if a user were removed.
 	Dependents(context.Context, *JobsDependentsRequest) (*JobsDependents, error)
+	// Restored gives a page of the jobs that a restore has stopped, after name.
+	Restored(context.Context, *JobsQuery) (*JobsRestored, error)
 	mustEmbedUnimplementedJobsServer()
 }
 
@@ -503,6 +518,9 @@ func (UnimplementedJobsServer) Chown(context.Context, *JobsChownRequest) (*JobsT
 }
 func (UnimplementedJobsServer) Dependents(context.Context, *JobsDependentsRequest) (*JobsDependents, error) {
 	return nil, status.Error(codes.Unimplemented, "method Dependents not implemented")
+}
+func (UnimplementedJobsServer) Restored(context.Context, *JobsQuery) (*JobsRestored, error) {
+	return nil, status.Error(codes.Unimplemented, "method Restored not implemented")
 }
 func (UnimplementedJobsServer) mustEmbedUnimplementedJobsServer() {}
 func (UnimplementedJobsServer) testEmbeddedByValue()              {}
@@ -1011,6 +1029,24 @@ func _Jobs_Dependents_Handler(srv interface{}, ctx context.Context, dec func(int
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Jobs_Restored_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsQuery)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(JobsServer).Restored(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Jobs_Restored_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(JobsServer).Restored(ctx, req.(*JobsQuery))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Jobs_ServiceDesc is the grpc.ServiceDesc for Jobs service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1125,6 +1161,10 @@ var Jobs_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Dependents",
 			Handler:    _Jobs_Dependents_Handler,
+		},
+		{
+			MethodName: "Restored",
+			Handler:    _Jobs_Restored_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -209,6 +209,10 @@ func (t *term) admitRerun(ctx context.Context, p dc.Principal, c *work.Control, 
 	if err := t.cfg.Auth.Authorize(p, dc.VerbExec, pathOf(name, "ctl")); err != nil {
 		return err
 	}
+	// The job goes on with its own user's secrets and images, which an administrator's need not match.
+	if c.Verb == work.Control_RESUME && t.cfg.mayBeAnybody(p) && !via(p).Narrowed {
+		return nil
+	}
 	if via(p).Believed && !t.cfg.Auth.Rules().Enforce() { // in mode open, who may write ctl may start the job
 		return t.cfg.checkPriority(p, spec)
 	}
@@ -224,7 +228,7 @@ func versionRunBy(c *work.Control, j *work.Job) uint32 {
 	switch {
 	case c.Task != nil:
 	case c.Verb == work.Control_START && (j.Ended() || j.Kind == work.Job_CRON),
-		c.Verb == work.Control_RESTART && j.Ended(),
+		c.Verb == work.Control_RESTART && j.Ended(), c.Verb == work.Control_RESUME,
 		c.Verb == work.Control_SCALE && c.Number > j.Count:
 		return j.Version
 	case c.Verb == work.Control_ROLLBACK && j.Stable != j.Effective:

@@ -37,7 +37,7 @@ func (s *Service) Register(ctx context.Context, r *dcpb.JobsRegisterRequest) (*d
 	}
 	n := &work.Node{}
 	proto.Merge(n, r.Node)
-	n.Id = id
+	n.Id, n.Former = id, false
 	n = s.cfg.recordOf(n)
 	res, err := t.do(replica.Freeing(ctx), rpc.RequestID(r.Header), &command.JobsCommand{Op: &command.JobsCommand_Register{Register: n}})
 	return &dcpb.JobsRegisterReply{Epoch: res.GetNumber()}, err

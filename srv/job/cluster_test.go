@@ -67,6 +67,10 @@ type cluster struct {
 }
 
 func newCluster(t *testing.T, nodes int) *cluster {
+	return newClusterWith(t, nodes, func(*job.Config) {}, func(*replica.Kind) {})
+}
+
+func newClusterWith(t *testing.T, nodes int, configure func(*job.Config), adapt func(*replica.Kind)) *cluster {
 	c := &cluster{t: t, local: rpc.NewLocal(), start: time.Now(), alive: map[string]*process{}, fences: map[string]uint64{}}
 	c.jobs = jobsOf(1, &wire{ClientConnInterface: c.local})
 	lazy := &lazyReplicas{}
@@ -84,8 +88,10 @@ func newCluster(t *testing.T, nodes int) *cluster {
 	c.auth.configure(&cfg)
 	withEmptyStores(&cfg)
 	c.disk.configure(&cfg)
+	configure(&cfg)
 	svc := job.New(cfg)
 	kind := svc.Kind()
+	adapt(&kind)
 	lead := kind.Lead
 	kind.Lead = func(ctx context.Context, r replica.Replica) { lead(ctx, doubted{r, c}) }
 	kind.Register(c.local)

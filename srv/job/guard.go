@@ -41,6 +41,7 @@ func (s *Service) Guard() guard.Table {
 		dcpb.Jobs_RemoveVolume_FullMethodName: user,
 		dcpb.Jobs_Images_FullMethodName:       user,
 		dcpb.Jobs_Batches_FullMethodName:      user,
+		dcpb.Jobs_Restored_FullMethodName:     user,
 	}
 }
 

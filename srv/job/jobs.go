@@ -258,6 +258,10 @@ func (s *Service) Control(ctx context.Context, r *dcpb.JobsControlRequest) (*dcp
 		return nil, err
 	}
 	j, spec, err := t.admitControl(ctx, p, r.Control)
+	control := r.Control
+	if err == nil {
+		control, err = t.controlRestored(ctx, p, r.Control)
+	}
 	if err == nil {
 		err = s.cfg.prepareBreakpoints(ctx, p, r.Control)
 	}
@@ -272,7 +276,7 @@ func (s *Service) Control(ctx context.Context, r *dcpb.JobsControlRequest) (*dcp
 		return nil, err
 	}
 	defer release()
-	_, err = t.do(ctx, rpc.RequestID(r.Header), &command.JobsCommand{Uid: p.UID, Op: &command.JobsCommand_Control{Control: r.Control}})
+	_, err = t.do(ctx, rpc.RequestID(r.Header), &command.JobsCommand{Uid: p.UID, Op: &command.JobsCommand_Control{Control: control}})
 	if err == nil {
 		t.releaseStopped(ctx, r.Control.Job)
 	}

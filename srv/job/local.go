@@ -164,7 +164,7 @@ func (t *term) statusLocked(v *work.LocalVolume) string {
 
 func (c *Config) isRemoved(node uint64) bool {
 	m, _ := c.Member(dc.NodeID(node))
-	return m.Removed
+	return m.Removed || c.Former(dc.NodeID(node))
 }
 
 // removeLocal unpins a volume, and has its node delete it.

@@ -290,7 +290,7 @@ func (s *Service) Loads(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsLoads
 	}
 	list := &dcpb.JobsLoads{}
 	return list, t.confirmed(ctx, func() error {
-		nodes := t.broker.Cell.Nodes()
+		nodes := slices.DeleteFunc(slices.Clone(t.broker.Cell.Nodes()), (*scheduler.Node).GetFormer)
 		for i := q.From; i < uint64(len(nodes)) && len(list.Loads) < page(q); i++ {
 			load := t.broker.Cell.Load(nodes[i])
 			load.Gpus = s.cfg.heldGPUs(p, nodes[i])

@@ -66,6 +66,13 @@ type Config struct {
 	Names func() *account.Names
 	// NewOwner finds a user who is about to be given a job. By default there are no users.
 	NewOwner func(ctx context.Context, name string) (account.User, error)
+
+	// Cluster is the id of this cluster. Optional.
+	Cluster string
+	// Former tells whether a node was one of the cluster that this one was restored from. By default none was.
+	Former func(dc.NodeID) bool
+	// Restoring tells whether blocks of files are still only in a backup. By default none is.
+	Restoring func() bool
 }
 
 // Service serves the jobs group when this node leads it.
@@ -110,6 +117,12 @@ func New(cfg Config) *Service {
 	}
 	if cfg.Member == nil {
 		cfg.Member = func(dc.NodeID) (Member, bool) { return Member{}, true }
+	}
+	if cfg.Former == nil {
+		cfg.Former = func(dc.NodeID) bool { return false }
+	}
+	if cfg.Restoring == nil {
+		cfg.Restoring = func() bool { return false }
 	}
 	if cfg.CheckSecrets == nil {
 		cfg.CheckSecrets = func(_ context.Context, _ uint32, names []string) error {

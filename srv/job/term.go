@@ -108,6 +108,9 @@ func (t *term) begin(ctx context.Context) error {
 	}
 	err = t.replica.Local(func(rd storage.Reader) error {
 		for change := range job.Live(rd) {
+			for _, n := range change.Nodes {
+				n.Former = !n.Live && t.cfg.Former(dc.NodeID(n.Id))
+			}
 			t.broker.Update(change)
 			t.catalog.noteLocked(change.Jobs)
 			for _, j := range change.Jobs {

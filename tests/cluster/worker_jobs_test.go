@@ -22,7 +22,7 @@ func init() {
 	everyMethod(rows, closed, "dc.v1.Jobs", "Chown", "Dependents")
 	everyMethod(rows, asUser, "dc.v1.Jobs", "Submit", "Check", "Plan", "Control", "Configure", "Get", "List", "Runs",
 		"Versions", "Tasks", "Events", "Await", "Why", "Endpoints", "Loads", "Volumes", "RemoveVolume", "Images",
-		"Batches")
+		"Batches", "Restored")
 	everyMethod(rows, asNode, "dc.v1.Jobs", "Register", "Sync", "Report", "Placed", "OpenVolumes", "AttachDisk")
 	everyMethod(rows, asUser, "dc.v1.Attempts", "Look", "Exec")
 	everyMethod(rows, asUser, "dc.session.v1.Sessions", "Run")
@@ -109,6 +109,7 @@ func checkJobQueries(t *testing.T, w *workerWorld) {
 		{"all", w.alice, dcpb.Jobs_List_FullMethodName, nil, succeeds},
 		{"all", w.alice, dcpb.Jobs_Loads_FullMethodName, nil, succeeds},
 		{"all", w.alice, dcpb.Jobs_Batches_FullMethodName, nil, succeeds},
+		{"own", w.alice, dcpb.Jobs_Restored_FullMethodName, nil, succeeds},
 		{"own", w.alice, dcpb.Jobs_Volumes_FullMethodName, nil, succeeds},
 		{"own", w.alice, dcpb.Jobs_Images_FullMethodName, nil, succeeds},
 		{"no disks", w.alice, "/dc.disksync.v1.Tree/Sync", nil, succeeds},

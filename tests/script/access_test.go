@@ -162,6 +162,7 @@ var controlFiles = []controlFile{
 	{"jobs/.dc/problems", everybody, nobody, ""},
 	{"jobs/.dc/ps", everybody, nobody, ""},
 	{"jobs/.dc/query", everybody, everybody, "{}"},
+	{"jobs/.dc/restored", everybody, nobody, ""},
 	{"jobs/.dc/disks", everybody, nobody, ""},
 	{"jobs/.dc/volumes", everybody, nobody, ""},
 	{"jobs/.dc/volumes.ctl", everybody, everybody, "# nothing"},

@@ -188,6 +188,55 @@ func (Job_Update) EnumDescriptor() ([]byte, []int) {
 	return file_work_proto_rawDescGZIP(), []int{0, 2}
 }
 
+type Restored_State int32
+
+const (
+	Restored_STARTABLE Restored_State = 0
+	Restored_BLOCKED   Restored_State = 1
+	Restored_SKIPPED   Restored_State = 2 // it is of no use in the new cluster
+)
+
+// Enum value maps for Restored_State.
+var (
+	Restored_State_name = map[int32]string{
+		0: "STARTABLE",
+		1: "BLOCKED",
+		2: "SKIPPED",
+	}
+	Restored_State_value = map[string]int32{
+		"STARTABLE": 0,
+		"BLOCKED":   1,
+		"SKIPPED":   2,
+	}
+)
+
+func (x Restored_State) Enum() *Restored_State {
+	p := new(Restored_State)
+	*p = x
+	return p
+}
+
+func (x Restored_State) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Restored_State) Descriptor() protoreflect.EnumDescriptor {
+	return file_work_proto_enumTypes[3].Descriptor()
+}
+
+func (Restored_State) Type() protoreflect.EnumType {
+	return &file_work_proto_enumTypes[3]
+}
+
+func (x Restored_State) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Restored_State.Descriptor instead.
+func (Restored_State) EnumDescriptor() ([]byte, []int) {
+	return file_work_proto_rawDescGZIP(), []int{2, 0}
+}
+
 type Dependency_On int32
 
 const (
@@ -221,11 +270,11 @@ func (x Dependency_On) String() string {
 }
 
 func (Dependency_On) Descriptor() protoreflect.EnumDescriptor {
-	return file_work_proto_enumTypes[3].Descriptor()
+	return file_work_proto_enumTypes[4].Descriptor()
 }
 
 func (Dependency_On) Type() protoreflect.EnumType {
-	return &file_work_proto_enumTypes[3]
+	return &file_work_proto_enumTypes[4]
 }
 
 func (x Dependency_On) Number() protoreflect.EnumNumber {
@@ -234,7 +283,7 @@ func (x Dependency_On) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Dependency_On.Descriptor instead.
 func (Dependency_On) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{5, 0}
+	return file_work_proto_rawDescGZIP(), []int{7, 0}
 }
 
 // Restart says after which ends a service's task runs again. It is set behind the gate of 0.13.
@@ -271,11 +320,11 @@ func (x Shape_Restart) String() string {
 }
 
 func (Shape_Restart) Descriptor() protoreflect.EnumDescriptor {
-	return file_work_proto_enumTypes[4].Descriptor()
+	return file_work_proto_enumTypes[5].Descriptor()
 }
 
 func (Shape_Restart) Type() protoreflect.EnumType {
-	return &file_work_proto_enumTypes[4]
+	return &file_work_proto_enumTypes[5]
 }
 
 func (x Shape_Restart) Number() protoreflect.EnumNumber {
@@ -284,7 +333,7 @@ func (x Shape_Restart) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Shape_Restart.Descriptor instead.
 func (Shape_Restart) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{6, 0}
+	return file_work_proto_rawDescGZIP(), []int{8, 0}
 }
 
 type Task_State int32
@@ -329,11 +378,11 @@ func (x Task_State) String() string {
 }
 
 func (Task_State) Descriptor() protoreflect.EnumDescriptor {
-	return file_work_proto_enumTypes[5].Descriptor()
+	return file_work_proto_enumTypes[6].Descriptor()
 }
 
 func (Task_State) Type() protoreflect.EnumType {
-	return &file_work_proto_enumTypes[5]
+	return &file_work_proto_enumTypes[6]
 }
 
 func (x Task_State) Number() protoreflect.EnumNumber {
@@ -342,7 +391,7 @@ func (x Task_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Task_State.Descriptor instead.
 func (Task_State) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{11, 0}
+	return file_work_proto_rawDescGZIP(), []int{13, 0}
 }
 
 // A Cause is why an attempt is to end, or has.
@@ -397,11 +446,11 @@ func (x Task_Cause) String() string {
 }
 
 func (Task_Cause) Descriptor() protoreflect.EnumDescriptor {
-	return file_work_proto_enumTypes[6].Descriptor()
+	return file_work_proto_enumTypes[7].Descriptor()
 }
 
 func (Task_Cause) Type() protoreflect.EnumType {
-	return &file_work_proto_enumTypes[6]
+	return &file_work_proto_enumTypes[7]
 }
 
 func (x Task_Cause) Number() protoreflect.EnumNumber {
@@ -410,7 +459,7 @@ func (x Task_Cause) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Task_Cause.Descriptor instead.
 func (Task_Cause) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{11, 1}
+	return file_work_proto_rawDescGZIP(), []int{13, 1}
 }
 
 type Control_Verb int32
@@ -430,6 +479,9 @@ const (
 	Control_FORGET          Control_Verb = 11
 	Control_SET_BREAKPOINTS Control_Verb = 20 // if the revision in breakpoints is the present one
 	Control_HIT_BREAKPOINT  Control_Verb = 21 // begins the freeze, if the job runs and has the one in breakpoints
+	// These are for a job that a restore has stopped, behind the gate of 0.16.
+	Control_RESUME  Control_Verb = 30
+	Control_ABANDON Control_Verb = 31 // the leader makes it of STOP and KILL
 )
 
 // Enum value maps for Control_Verb.
@@ -449,6 +501,8 @@ var (
 		11: "FORGET",
 		20: "SET_BREAKPOINTS",
 		21: "HIT_BREAKPOINT",
+		30: "RESUME",
+		31: "ABANDON",
 	}
 	Control_Verb_value = map[string]int32{
 		"START":           0,
@@ -465,6 +519,8 @@ var (
 		"FORGET":          11,
 		"SET_BREAKPOINTS": 20,
 		"HIT_BREAKPOINT":  21,
+		"RESUME":          30,
+		"ABANDON":         31,
 	}
 )
 
@@ -479,11 +535,11 @@ func (x Control_Verb) String() string {
 }
 
 func (Control_Verb) Descriptor() protoreflect.EnumDescriptor {
-	return file_work_proto_enumTypes[7].Descriptor()
+	return file_work_proto_enumTypes[8].Descriptor()
 }
 
 func (Control_Verb) Type() protoreflect.EnumType {
-	return &file_work_proto_enumTypes[7]
+	return &file_work_proto_enumTypes[8]
 }
 
 func (x Control_Verb) Number() protoreflect.EnumNumber {
@@ -492,7 +548,7 @@ func (x Control_Verb) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Control_Verb.Descriptor instead.
 func (Control_Verb) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{21, 0}
+	return file_work_proto_rawDescGZIP(), []int{24, 0}
 }
 
 type Decision_What int32
@@ -558,11 +614,11 @@ func (x Decision_What) String() string {
 }
 
 func (Decision_What) Descriptor() protoreflect.EnumDescriptor {
-	return file_work_proto_enumTypes[8].Descriptor()
+	return file_work_proto_enumTypes[9].Descriptor()
 }
 
 func (Decision_What) Type() protoreflect.EnumType {
-	return &file_work_proto_enumTypes[8]
+	return &file_work_proto_enumTypes[9]
 }
 
 func (x Decision_What) Number() protoreflect.EnumNumber {
@@ -571,7 +627,7 @@ func (x Decision_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Decision_What.Descriptor instead.
 func (Decision_What) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{25, 0}
+	return file_work_proto_rawDescGZIP(), []int{28, 0}
 }
 
 type Outcome_What int32
@@ -613,11 +669,11 @@ func (x Outcome_What) String() string {
 }
 
 func (Outcome_What) Descriptor() protoreflect.EnumDescriptor {
-	return file_work_proto_enumTypes[9].Descriptor()
+	return file_work_proto_enumTypes[10].Descriptor()
 }
 
 func (Outcome_What) Type() protoreflect.EnumType {
-	return &file_work_proto_enumTypes[9]
+	return &file_work_proto_enumTypes[10]
 }
 
 func (x Outcome_What) Number() protoreflect.EnumNumber {
@@ -626,7 +682,7 @@ func (x Outcome_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Outcome_What.Descriptor instead.
 func (Outcome_What) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{26, 0}
+	return file_work_proto_rawDescGZIP(), []int{29, 0}
 }
 
 type Look_At int32
@@ -674,11 +730,11 @@ func (x Look_At) String() string {
 }
 
 func (Look_At) Descriptor() protoreflect.EnumDescriptor {
-	return file_work_proto_enumTypes[10].Descriptor()
+	return file_work_proto_enumTypes[11].Descriptor()
 }
 
 func (Look_At) Type() protoreflect.EnumType {
-	return &file_work_proto_enumTypes[10]
+	return &file_work_proto_enumTypes[11]
 }
 
 func (x Look_At) Number() protoreflect.EnumNumber {
@@ -687,7 +743,7 @@ func (x Look_At) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Look_At.Descriptor instead.
 func (Look_At) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{36, 0}
+	return file_work_proto_rawDescGZIP(), []int{39, 0}
 }
 
 type LocalVolume_State int32
@@ -726,11 +782,11 @@ func (x LocalVolume_State) String() string {
 }
 
 func (LocalVolume_State) Descriptor() protoreflect.EnumDescriptor {
-	return file_work_proto_enumTypes[11].Descriptor()
+	return file_work_proto_enumTypes[12].Descriptor()
 }
 
 func (LocalVolume_State) Type() protoreflect.EnumType {
-	return &file_work_proto_enumTypes[11]
+	return &file_work_proto_enumTypes[12]
 }
 
 func (x LocalVolume_State) Number() protoreflect.EnumNumber {
@@ -739,7 +795,7 @@ func (x LocalVolume_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LocalVolume_State.Descriptor instead.
 func (LocalVolume_State) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{45, 0}
+	return file_work_proto_rawDescGZIP(), []int{48, 0}
 }
 
 // A Job is one run of a name.
@@ -781,10 +837,11 @@ type Job struct {
 	OutOfMemory uint32                 `protobuf:"varint,42,opt,name=out_of_memory,json=outOfMemory,proto3" json:"out_of_memory,omitempty"` // attempts in which a process was killed for lack of memory
 	Health      *Health                `protobuf:"bytes,43,opt,name=health,proto3" json:"health,omitempty"`                                 // only in replies to queries; it is never stored
 	// These are set behind the gate of 0.13.
-	Pull          uint64 `protobuf:"varint,50,opt,name=pull,proto3" json:"pull,omitempty"`                      // the job that pulls the image of this one, or of an update that waits for it
-	Pulling       string `protobuf:"bytes,51,opt,name=pulling,proto3" json:"pulling,omitempty"`                 // that image
-	PullFor       uint64 `protobuf:"varint,52,opt,name=pull_for,json=pullFor,proto3" json:"pull_for,omitempty"` // set in such a job
-	Ids           uint32 `protobuf:"varint,53,opt,name=ids,proto3" json:"ids,omitempty"`                        // of a Slurm array: it has this many ids from its own on, one for each task
+	Pull          uint64       `protobuf:"varint,50,opt,name=pull,proto3" json:"pull,omitempty"`                      // the job that pulls the image of this one, or of an update that waits for it
+	Pulling       string       `protobuf:"bytes,51,opt,name=pulling,proto3" json:"pulling,omitempty"`                 // that image
+	PullFor       uint64       `protobuf:"varint,52,opt,name=pull_for,json=pullFor,proto3" json:"pull_for,omitempty"` // set in such a job
+	Ids           uint32       `protobuf:"varint,53,opt,name=ids,proto3" json:"ids,omitempty"`                        // of a Slurm array: it has this many ids from its own on, one for each task
+	Interrupted   *Interrupted `protobuf:"bytes,60,opt,name=interrupted,proto3" json:"interrupted,omitempty"`         // while a restore keeps it stopped; the restores of 0.15 and before do not set it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1092,6 +1149,183 @@ func (x *Job) GetIds() uint32 {
 	return 0
 }
 
+func (x *Job) GetInterrupted() *Interrupted {
+	if x != nil {
+		return x.Interrupted
+	}
+	return nil
+}
+
+// Interrupted is what the stop of a restore has removed from a job's record.
+type Interrupted struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Paused        bool                   `protobuf:"varint,1,opt,name=paused,proto3" json:"paused,omitempty"` // and not by a freeze
+	Awaits        []*Dependency          `protobuf:"bytes,2,rep,name=awaits,proto3" json:"awaits,omitempty"`
+	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Interrupted) Reset() {
+	*x = Interrupted{}
+	mi := &file_work_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Interrupted) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Interrupted) ProtoMessage() {}
+
+func (x *Interrupted) ProtoReflect() protoreflect.Message {
+	mi := &file_work_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Interrupted.ProtoReflect.Descriptor instead.
+func (*Interrupted) Descriptor() ([]byte, []int) {
+	return file_work_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Interrupted) GetPaused() bool {
+	if x != nil {
+		return x.Paused
+	}
+	return false
+}
+
+func (x *Interrupted) GetAwaits() []*Dependency {
+	if x != nil {
+		return x.Awaits
+	}
+	return nil
+}
+
+func (x *Interrupted) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+// A Restored is a job that a restore has stopped, and that nobody has started, stopped or replaced since.
+type Restored struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Type          string                 `protobuf:"bytes,3,opt,name=type,proto3" json:"type,omitempty"`
+	Uid           uint32                 `protobuf:"varint,4,opt,name=uid,proto3" json:"uid,omitempty"`
+	State         Restored_State         `protobuf:"varint,5,opt,name=state,proto3,enum=dc.work.v1.Restored_State" json:"state,omitempty"`
+	Why           string                 `protobuf:"bytes,6,opt,name=why,proto3" json:"why,omitempty"`         // it is not startable, and what to do
+	After         []string               `protobuf:"bytes,7,rep,name=after,proto3" json:"after,omitempty"`     // the jobs that it was waiting for
+	Connect       []string               `protobuf:"bytes,8,rep,name=connect,proto3" json:"connect,omitempty"` // the services in its spec's connect
+	Compose       string                 `protobuf:"bytes,9,opt,name=compose,proto3" json:"compose,omitempty"` // PROJECT/SERVICE, if it is a service of Compose
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Restored) Reset() {
+	*x = Restored{}
+	mi := &file_work_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Restored) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Restored) ProtoMessage() {}
+
+func (x *Restored) ProtoReflect() protoreflect.Message {
+	mi := &file_work_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Restored.ProtoReflect.Descriptor instead.
+func (*Restored) Descriptor() ([]byte, []int) {
+	return file_work_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Restored) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *Restored) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Restored) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
+}
+
+func (x *Restored) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+func (x *Restored) GetState() Restored_State {
+	if x != nil {
+		return x.State
+	}
+	return Restored_STARTABLE
+}
+
+func (x *Restored) GetWhy() string {
+	if x != nil {
+		return x.Why
+	}
+	return ""
+}
+
+func (x *Restored) GetAfter() []string {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *Restored) GetConnect() []string {
+	if x != nil {
+		return x.Connect
+	}
+	return nil
+}
+
+func (x *Restored) GetCompose() string {
+	if x != nil {
+		return x.Compose
+	}
+	return ""
+}
+
 // Health says how a service or a cron job is doing, which its phase does not.
 type Health struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1104,7 +1338,7 @@ type Health struct {
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_work_proto_msgTypes[1]
+	mi := &file_work_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1116,7 +1350,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[1]
+	mi := &file_work_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1129,7 +1363,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{1}
+	return file_work_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Health) GetFailures() uint32 {
@@ -1166,7 +1400,7 @@ type Freeze struct {
 
 func (x *Freeze) Reset() {
 	*x = Freeze{}
-	mi := &file_work_proto_msgTypes[2]
+	mi := &file_work_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1178,7 +1412,7 @@ func (x *Freeze) String() string {
 func (*Freeze) ProtoMessage() {}
 
 func (x *Freeze) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[2]
+	mi := &file_work_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1191,7 +1425,7 @@ func (x *Freeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Freeze.ProtoReflect.Descriptor instead.
 func (*Freeze) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{2}
+	return file_work_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Freeze) GetForMs() int64 {
@@ -1233,7 +1467,7 @@ type Owner struct {
 
 func (x *Owner) Reset() {
 	*x = Owner{}
-	mi := &file_work_proto_msgTypes[3]
+	mi := &file_work_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1245,7 +1479,7 @@ func (x *Owner) String() string {
 func (*Owner) ProtoMessage() {}
 
 func (x *Owner) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[3]
+	mi := &file_work_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1258,7 +1492,7 @@ func (x *Owner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Owner.ProtoReflect.Descriptor instead.
 func (*Owner) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{3}
+	return file_work_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Owner) GetUid() uint32 {
@@ -1294,7 +1528,7 @@ type Signal struct {
 
 func (x *Signal) Reset() {
 	*x = Signal{}
-	mi := &file_work_proto_msgTypes[4]
+	mi := &file_work_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1306,7 +1540,7 @@ func (x *Signal) String() string {
 func (*Signal) ProtoMessage() {}
 
 func (x *Signal) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[4]
+	mi := &file_work_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1319,7 +1553,7 @@ func (x *Signal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Signal.ProtoReflect.Descriptor instead.
 func (*Signal) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{4}
+	return file_work_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Signal) GetSerial() uint64 {
@@ -1354,7 +1588,7 @@ type Dependency struct {
 
 func (x *Dependency) Reset() {
 	*x = Dependency{}
-	mi := &file_work_proto_msgTypes[5]
+	mi := &file_work_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1366,7 +1600,7 @@ func (x *Dependency) String() string {
 func (*Dependency) ProtoMessage() {}
 
 func (x *Dependency) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[5]
+	mi := &file_work_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1379,7 +1613,7 @@ func (x *Dependency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dependency.ProtoReflect.Descriptor instead.
 func (*Dependency) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{5}
+	return file_work_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Dependency) GetName() string {
@@ -1437,7 +1671,7 @@ type Shape struct {
 
 func (x *Shape) Reset() {
 	*x = Shape{}
-	mi := &file_work_proto_msgTypes[6]
+	mi := &file_work_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1449,7 +1683,7 @@ func (x *Shape) String() string {
 func (*Shape) ProtoMessage() {}
 
 func (x *Shape) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[6]
+	mi := &file_work_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1462,7 +1696,7 @@ func (x *Shape) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shape.ProtoReflect.Descriptor instead.
 func (*Shape) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{6}
+	return file_work_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Shape) GetKind() Job_Kind {
@@ -1659,7 +1893,7 @@ type Sbatch struct {
 
 func (x *Sbatch) Reset() {
 	*x = Sbatch{}
-	mi := &file_work_proto_msgTypes[7]
+	mi := &file_work_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1671,7 +1905,7 @@ func (x *Sbatch) String() string {
 func (*Sbatch) ProtoMessage() {}
 
 func (x *Sbatch) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[7]
+	mi := &file_work_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1684,7 +1918,7 @@ func (x *Sbatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sbatch.ProtoReflect.Descriptor instead.
 func (*Sbatch) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{7}
+	return file_work_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Sbatch) GetName() string {
@@ -1853,7 +2087,7 @@ type Pull struct {
 
 func (x *Pull) Reset() {
 	*x = Pull{}
-	mi := &file_work_proto_msgTypes[8]
+	mi := &file_work_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1865,7 +2099,7 @@ func (x *Pull) String() string {
 func (*Pull) ProtoMessage() {}
 
 func (x *Pull) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[8]
+	mi := &file_work_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1878,7 +2112,7 @@ func (x *Pull) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pull.ProtoReflect.Descriptor instead.
 func (*Pull) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{8}
+	return file_work_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Pull) GetImage() string {
@@ -1915,7 +2149,7 @@ type Stages struct {
 
 func (x *Stages) Reset() {
 	*x = Stages{}
-	mi := &file_work_proto_msgTypes[9]
+	mi := &file_work_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1927,7 +2161,7 @@ func (x *Stages) String() string {
 func (*Stages) ProtoMessage() {}
 
 func (x *Stages) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[9]
+	mi := &file_work_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1940,7 +2174,7 @@ func (x *Stages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stages.ProtoReflect.Descriptor instead.
 func (*Stages) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{9}
+	return file_work_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Stages) GetSplits() uint32 {
@@ -1987,7 +2221,7 @@ type Version struct {
 
 func (x *Version) Reset() {
 	*x = Version{}
-	mi := &file_work_proto_msgTypes[10]
+	mi := &file_work_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1999,7 +2233,7 @@ func (x *Version) String() string {
 func (*Version) ProtoMessage() {}
 
 func (x *Version) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[10]
+	mi := &file_work_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2012,7 +2246,7 @@ func (x *Version) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Version.ProtoReflect.Descriptor instead.
 func (*Version) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{10}
+	return file_work_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Version) GetJob() uint64 {
@@ -2133,7 +2367,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_work_proto_msgTypes[11]
+	mi := &file_work_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2145,7 +2379,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[11]
+	mi := &file_work_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2158,7 +2392,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{11}
+	return file_work_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Task) GetIndex() uint32 {
@@ -2348,7 +2582,7 @@ type Consumed struct {
 
 func (x *Consumed) Reset() {
 	*x = Consumed{}
-	mi := &file_work_proto_msgTypes[12]
+	mi := &file_work_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2360,7 +2594,7 @@ func (x *Consumed) String() string {
 func (*Consumed) ProtoMessage() {}
 
 func (x *Consumed) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[12]
+	mi := &file_work_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2373,7 +2607,7 @@ func (x *Consumed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Consumed.ProtoReflect.Descriptor instead.
 func (*Consumed) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{12}
+	return file_work_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Consumed) GetUserMicros() int64 {
@@ -2408,7 +2642,7 @@ type Sealed struct {
 
 func (x *Sealed) Reset() {
 	*x = Sealed{}
-	mi := &file_work_proto_msgTypes[13]
+	mi := &file_work_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2420,7 +2654,7 @@ func (x *Sealed) String() string {
 func (*Sealed) ProtoMessage() {}
 
 func (x *Sealed) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[13]
+	mi := &file_work_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2433,7 +2667,7 @@ func (x *Sealed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sealed.ProtoReflect.Descriptor instead.
 func (*Sealed) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{13}
+	return file_work_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Sealed) GetStdout() *Span {
@@ -2462,7 +2696,7 @@ type Span struct {
 
 func (x *Span) Reset() {
 	*x = Span{}
-	mi := &file_work_proto_msgTypes[14]
+	mi := &file_work_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2474,7 +2708,7 @@ func (x *Span) String() string {
 func (*Span) ProtoMessage() {}
 
 func (x *Span) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[14]
+	mi := &file_work_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2487,7 +2721,7 @@ func (x *Span) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Span.ProtoReflect.Descriptor instead.
 func (*Span) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{14}
+	return file_work_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Span) GetStart() int64 {
@@ -2521,7 +2755,7 @@ type Tasks struct {
 
 func (x *Tasks) Reset() {
 	*x = Tasks{}
-	mi := &file_work_proto_msgTypes[15]
+	mi := &file_work_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2533,7 +2767,7 @@ func (x *Tasks) String() string {
 func (*Tasks) ProtoMessage() {}
 
 func (x *Tasks) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[15]
+	mi := &file_work_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2546,7 +2780,7 @@ func (x *Tasks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tasks.ProtoReflect.Descriptor instead.
 func (*Tasks) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{15}
+	return file_work_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Tasks) GetJob() uint64 {
@@ -2578,13 +2812,14 @@ type Node struct {
 	Live          bool   `protobuf:"varint,8,opt,name=live,proto3" json:"live,omitempty"`
 	Epoch         uint64 `protobuf:"varint,9,opt,name=epoch,proto3" json:"epoch,omitempty"`                                 // of its lease
 	LostThrough   uint64 `protobuf:"varint,10,opt,name=lost_through,json=lostThrough,proto3" json:"lost_through,omitempty"` // attempts here with fencing tokens up to this are lost
+	Former        bool   `protobuf:"varint,20,opt,name=former,proto3" json:"former,omitempty"`                              // it was a node of the cluster that this one was restored from; never stored
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_work_proto_msgTypes[16]
+	mi := &file_work_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2596,7 +2831,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[16]
+	mi := &file_work_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2609,7 +2844,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{16}
+	return file_work_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Node) GetId() uint64 {
@@ -2696,6 +2931,13 @@ func (x *Node) GetLostThrough() uint64 {
 	return 0
 }
 
+func (x *Node) GetFormer() bool {
+	if x != nil {
+		return x.Former
+	}
+	return false
+}
+
 type Event struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	What          string                 `protobuf:"bytes,1,opt,name=what,proto3" json:"what,omitempty"`
@@ -2708,7 +2950,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_work_proto_msgTypes[17]
+	mi := &file_work_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2720,7 +2962,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[17]
+	mi := &file_work_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2733,7 +2975,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{17}
+	return file_work_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Event) GetWhat() string {
@@ -2776,7 +3018,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_work_proto_msgTypes[18]
+	mi := &file_work_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2788,7 +3030,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[18]
+	mi := &file_work_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2801,7 +3043,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{18}
+	return file_work_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Events) GetNumber() uint64 {
@@ -2835,7 +3077,7 @@ type Quota struct {
 
 func (x *Quota) Reset() {
 	*x = Quota{}
-	mi := &file_work_proto_msgTypes[19]
+	mi := &file_work_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2847,7 +3089,7 @@ func (x *Quota) String() string {
 func (*Quota) ProtoMessage() {}
 
 func (x *Quota) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[19]
+	mi := &file_work_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2860,7 +3102,7 @@ func (x *Quota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quota.ProtoReflect.Descriptor instead.
 func (*Quota) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{19}
+	return file_work_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Quota) GetUid() uint32 {
@@ -2882,16 +3124,17 @@ type Settings struct {
 	Quotas []*Quota               `protobuf:"bytes,1,rep,name=quotas,proto3" json:"quotas,omitempty"`
 	KeepMs int64                  `protobuf:"varint,2,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"` // how long ended jobs are kept; 0: the default
 	// Backups were scheduled, and nobody has turned that off. It is set behind the gate of 0.15.
-	ExpectsBackups *bool `protobuf:"varint,3,opt,name=expects_backups,json=expectsBackups,proto3,oneof" json:"expects_backups,omitempty"`
-	Home           *bool `protobuf:"varint,10,opt,name=home,proto3,oneof" json:"home,omitempty"`                                  // tasks have their owner's home directory as HOME; behind the gate of 0.15
-	WorkersOnly    *bool `protobuf:"varint,20,opt,name=workers_only,json=workersOnly,proto3,oneof" json:"workers_only,omitempty"` // users' tasks start only on workers; behind the gate of 0.15
+	ExpectsBackups *bool         `protobuf:"varint,3,opt,name=expects_backups,json=expectsBackups,proto3,oneof" json:"expects_backups,omitempty"`
+	Home           *bool         `protobuf:"varint,10,opt,name=home,proto3,oneof" json:"home,omitempty"`                                  // tasks have their owner's home directory as HOME; behind the gate of 0.15
+	WorkersOnly    *bool         `protobuf:"varint,20,opt,name=workers_only,json=workersOnly,proto3,oneof" json:"workers_only,omitempty"` // users' tasks start only on workers; behind the gate of 0.15
+	BackupAlerts   *BackupAlerts `protobuf:"bytes,30,opt,name=backup_alerts,json=backupAlerts,proto3" json:"backup_alerts,omitempty"`     // only the leader sets it, behind the gate of 0.16
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_work_proto_msgTypes[20]
+	mi := &file_work_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2903,7 +3146,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[20]
+	mi := &file_work_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2916,7 +3159,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{20}
+	return file_work_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Settings) GetQuotas() []*Quota {
@@ -2954,6 +3197,66 @@ func (x *Settings) GetWorkersOnly() bool {
 	return false
 }
 
+func (x *Settings) GetBackupAlerts() *BackupAlerts {
+	if x != nil {
+		return x.BackupAlerts
+	}
+	return nil
+}
+
+// BackupAlerts say since when each alert of the schedule of backups has been waiting for a backup; 0 if it is not.
+type BackupAlerts struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	FailedMs      int64                  `protobuf:"varint,1,opt,name=failed_ms,json=failedMs,proto3" json:"failed_ms,omitempty"`
+	MissedMs      int64                  `protobuf:"varint,2,opt,name=missed_ms,json=missedMs,proto3" json:"missed_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupAlerts) Reset() {
+	*x = BackupAlerts{}
+	mi := &file_work_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupAlerts) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupAlerts) ProtoMessage() {}
+
+func (x *BackupAlerts) ProtoReflect() protoreflect.Message {
+	mi := &file_work_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupAlerts.ProtoReflect.Descriptor instead.
+func (*BackupAlerts) Descriptor() ([]byte, []int) {
+	return file_work_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *BackupAlerts) GetFailedMs() int64 {
+	if x != nil {
+		return x.FailedMs
+	}
+	return 0
+}
+
+func (x *BackupAlerts) GetMissedMs() int64 {
+	if x != nil {
+		return x.MissedMs
+	}
+	return 0
+}
+
 // A Control is a line of a ctl file.
 type Control struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2969,7 +3272,7 @@ type Control struct {
 
 func (x *Control) Reset() {
 	*x = Control{}
-	mi := &file_work_proto_msgTypes[21]
+	mi := &file_work_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2981,7 +3284,7 @@ func (x *Control) String() string {
 func (*Control) ProtoMessage() {}
 
 func (x *Control) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[21]
+	mi := &file_work_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2994,7 +3297,7 @@ func (x *Control) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Control.ProtoReflect.Descriptor instead.
 func (*Control) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{21}
+	return file_work_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Control) GetJob() uint64 {
@@ -3051,7 +3354,7 @@ type Plan struct {
 
 func (x *Plan) Reset() {
 	*x = Plan{}
-	mi := &file_work_proto_msgTypes[22]
+	mi := &file_work_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3063,7 +3366,7 @@ func (x *Plan) String() string {
 func (*Plan) ProtoMessage() {}
 
 func (x *Plan) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[22]
+	mi := &file_work_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3076,7 +3379,7 @@ func (x *Plan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Plan.ProtoReflect.Descriptor instead.
 func (*Plan) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{22}
+	return file_work_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Plan) GetPlacements() []*Placement {
@@ -3114,7 +3417,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_work_proto_msgTypes[23]
+	mi := &file_work_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3126,7 +3429,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[23]
+	mi := &file_work_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3139,7 +3442,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{23}
+	return file_work_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Placement) GetJob() uint64 {
@@ -3191,7 +3494,7 @@ type Eviction struct {
 
 func (x *Eviction) Reset() {
 	*x = Eviction{}
-	mi := &file_work_proto_msgTypes[24]
+	mi := &file_work_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3203,7 +3506,7 @@ func (x *Eviction) String() string {
 func (*Eviction) ProtoMessage() {}
 
 func (x *Eviction) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[24]
+	mi := &file_work_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3216,7 +3519,7 @@ func (x *Eviction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Eviction.ProtoReflect.Descriptor instead.
 func (*Eviction) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{24}
+	return file_work_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Eviction) GetJob() uint64 {
@@ -3275,7 +3578,7 @@ type Decision struct {
 
 func (x *Decision) Reset() {
 	*x = Decision{}
-	mi := &file_work_proto_msgTypes[25]
+	mi := &file_work_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3287,7 +3590,7 @@ func (x *Decision) String() string {
 func (*Decision) ProtoMessage() {}
 
 func (x *Decision) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[25]
+	mi := &file_work_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3300,7 +3603,7 @@ func (x *Decision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decision.ProtoReflect.Descriptor instead.
 func (*Decision) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{25}
+	return file_work_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Decision) GetJob() uint64 {
@@ -3371,7 +3674,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_work_proto_msgTypes[26]
+	mi := &file_work_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3383,7 +3686,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[26]
+	mi := &file_work_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3396,7 +3699,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{26}
+	return file_work_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Outcome) GetJob() uint64 {
@@ -3535,7 +3838,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_work_proto_msgTypes[27]
+	mi := &file_work_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3547,7 +3850,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[27]
+	mi := &file_work_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3560,7 +3863,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{27}
+	return file_work_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Heartbeat) GetEpoch() uint64 {
@@ -3633,7 +3936,7 @@ type Orders struct {
 
 func (x *Orders) Reset() {
 	*x = Orders{}
-	mi := &file_work_proto_msgTypes[28]
+	mi := &file_work_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3645,7 +3948,7 @@ func (x *Orders) String() string {
 func (*Orders) ProtoMessage() {}
 
 func (x *Orders) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[28]
+	mi := &file_work_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3658,7 +3961,7 @@ func (x *Orders) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orders.ProtoReflect.Descriptor instead.
 func (*Orders) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{28}
+	return file_work_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Orders) GetRevision() uint64 {
@@ -3724,7 +4027,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_work_proto_msgTypes[29]
+	mi := &file_work_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3736,7 +4039,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[29]
+	mi := &file_work_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3749,7 +4052,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{29}
+	return file_work_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Assignment) GetJob() uint64 {
@@ -3897,7 +4200,7 @@ type Peers struct {
 
 func (x *Peers) Reset() {
 	*x = Peers{}
-	mi := &file_work_proto_msgTypes[30]
+	mi := &file_work_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3909,7 +4212,7 @@ func (x *Peers) String() string {
 func (*Peers) ProtoMessage() {}
 
 func (x *Peers) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[30]
+	mi := &file_work_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3922,7 +4225,7 @@ func (x *Peers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peers.ProtoReflect.Descriptor instead.
 func (*Peers) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{30}
+	return file_work_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Peers) GetConnect() []string {
@@ -3962,7 +4265,7 @@ type Allocation struct {
 
 func (x *Allocation) Reset() {
 	*x = Allocation{}
-	mi := &file_work_proto_msgTypes[31]
+	mi := &file_work_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3974,7 +4277,7 @@ func (x *Allocation) String() string {
 func (*Allocation) ProtoMessage() {}
 
 func (x *Allocation) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[31]
+	mi := &file_work_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3987,7 +4290,7 @@ func (x *Allocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocation.ProtoReflect.Descriptor instead.
 func (*Allocation) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{31}
+	return file_work_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Allocation) GetTask() uint32 {
@@ -4062,7 +4365,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_work_proto_msgTypes[32]
+	mi := &file_work_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4074,7 +4377,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[32]
+	mi := &file_work_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4087,7 +4390,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{32}
+	return file_work_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Endpoint) GetAddress() string {
@@ -4160,7 +4463,7 @@ type Load struct {
 
 func (x *Load) Reset() {
 	*x = Load{}
-	mi := &file_work_proto_msgTypes[33]
+	mi := &file_work_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4172,7 +4475,7 @@ func (x *Load) String() string {
 func (*Load) ProtoMessage() {}
 
 func (x *Load) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[33]
+	mi := &file_work_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4185,7 +4488,7 @@ func (x *Load) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Load.ProtoReflect.Descriptor instead.
 func (*Load) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{33}
+	return file_work_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Load) GetNode() *Node {
@@ -4238,7 +4541,7 @@ type HeldGPU struct {
 
 func (x *HeldGPU) Reset() {
 	*x = HeldGPU{}
-	mi := &file_work_proto_msgTypes[34]
+	mi := &file_work_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4250,7 +4553,7 @@ func (x *HeldGPU) String() string {
 func (*HeldGPU) ProtoMessage() {}
 
 func (x *HeldGPU) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[34]
+	mi := &file_work_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4263,7 +4566,7 @@ func (x *HeldGPU) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldGPU.ProtoReflect.Descriptor instead.
 func (*HeldGPU) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{34}
+	return file_work_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *HeldGPU) GetNumber() uint32 {
@@ -4320,7 +4623,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_work_proto_msgTypes[35]
+	mi := &file_work_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4332,7 +4635,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[35]
+	mi := &file_work_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4345,7 +4648,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{35}
+	return file_work_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Attempt) GetJob() uint64 {
@@ -4384,7 +4687,7 @@ type Look struct {
 
 func (x *Look) Reset() {
 	*x = Look{}
-	mi := &file_work_proto_msgTypes[36]
+	mi := &file_work_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4396,7 +4699,7 @@ func (x *Look) String() string {
 func (*Look) ProtoMessage() {}
 
 func (x *Look) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[36]
+	mi := &file_work_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4409,7 +4712,7 @@ func (x *Look) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Look.ProtoReflect.Descriptor instead.
 func (*Look) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{36}
+	return file_work_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Look) GetAttempt() *Attempt {
@@ -4467,7 +4770,7 @@ type Sight struct {
 
 func (x *Sight) Reset() {
 	*x = Sight{}
-	mi := &file_work_proto_msgTypes[37]
+	mi := &file_work_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4479,7 +4782,7 @@ func (x *Sight) String() string {
 func (*Sight) ProtoMessage() {}
 
 func (x *Sight) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[37]
+	mi := &file_work_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4492,7 +4795,7 @@ func (x *Sight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sight.ProtoReflect.Descriptor instead.
 func (*Sight) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{37}
+	return file_work_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Sight) GetData() []byte {
@@ -4534,7 +4837,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_work_proto_msgTypes[38]
+	mi := &file_work_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4546,7 +4849,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[38]
+	mi := &file_work_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4559,7 +4862,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{38}
+	return file_work_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Usage) GetCpuMicros() int64 {
@@ -4595,7 +4898,7 @@ type Exec struct {
 
 func (x *Exec) Reset() {
 	*x = Exec{}
-	mi := &file_work_proto_msgTypes[39]
+	mi := &file_work_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4607,7 +4910,7 @@ func (x *Exec) String() string {
 func (*Exec) ProtoMessage() {}
 
 func (x *Exec) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[39]
+	mi := &file_work_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4620,7 +4923,7 @@ func (x *Exec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exec.ProtoReflect.Descriptor instead.
 func (*Exec) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{39}
+	return file_work_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Exec) GetAttempt() *Attempt {
@@ -4656,7 +4959,7 @@ type ExecOutput struct {
 
 func (x *ExecOutput) Reset() {
 	*x = ExecOutput{}
-	mi := &file_work_proto_msgTypes[40]
+	mi := &file_work_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4668,7 +4971,7 @@ func (x *ExecOutput) String() string {
 func (*ExecOutput) ProtoMessage() {}
 
 func (x *ExecOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[40]
+	mi := &file_work_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4681,7 +4984,7 @@ func (x *ExecOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecOutput.ProtoReflect.Descriptor instead.
 func (*ExecOutput) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{40}
+	return file_work_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ExecOutput) GetStdout() []byte {
@@ -4720,7 +5023,7 @@ type Delegation struct {
 
 func (x *Delegation) Reset() {
 	*x = Delegation{}
-	mi := &file_work_proto_msgTypes[41]
+	mi := &file_work_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4732,7 +5035,7 @@ func (x *Delegation) String() string {
 func (*Delegation) ProtoMessage() {}
 
 func (x *Delegation) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[41]
+	mi := &file_work_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4745,7 +5048,7 @@ func (x *Delegation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delegation.ProtoReflect.Descriptor instead.
 func (*Delegation) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{41}
+	return file_work_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Delegation) GetSubject() uint32 {
@@ -4810,7 +5113,7 @@ type Placed struct {
 
 func (x *Placed) Reset() {
 	*x = Placed{}
-	mi := &file_work_proto_msgTypes[42]
+	mi := &file_work_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4822,7 +5125,7 @@ func (x *Placed) String() string {
 func (*Placed) ProtoMessage() {}
 
 func (x *Placed) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[42]
+	mi := &file_work_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4835,7 +5138,7 @@ func (x *Placed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placed.ProtoReflect.Descriptor instead.
 func (*Placed) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{42}
+	return file_work_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Placed) GetNode() uint64 {
@@ -4927,7 +5230,7 @@ type Breakpoints struct {
 
 func (x *Breakpoints) Reset() {
 	*x = Breakpoints{}
-	mi := &file_work_proto_msgTypes[43]
+	mi := &file_work_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4939,7 +5242,7 @@ func (x *Breakpoints) String() string {
 func (*Breakpoints) ProtoMessage() {}
 
 func (x *Breakpoints) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[43]
+	mi := &file_work_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4952,7 +5255,7 @@ func (x *Breakpoints) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Breakpoints.ProtoReflect.Descriptor instead.
 func (*Breakpoints) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{43}
+	return file_work_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Breakpoints) GetRevision() uint64 {
@@ -4988,7 +5291,7 @@ type Breakpoint struct {
 
 func (x *Breakpoint) Reset() {
 	*x = Breakpoint{}
-	mi := &file_work_proto_msgTypes[44]
+	mi := &file_work_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5000,7 +5303,7 @@ func (x *Breakpoint) String() string {
 func (*Breakpoint) ProtoMessage() {}
 
 func (x *Breakpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[44]
+	mi := &file_work_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5013,7 +5316,7 @@ func (x *Breakpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Breakpoint.ProtoReflect.Descriptor instead.
 func (*Breakpoint) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{44}
+	return file_work_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Breakpoint) GetLine() string {
@@ -5067,7 +5370,7 @@ type LocalVolume struct {
 
 func (x *LocalVolume) Reset() {
 	*x = LocalVolume{}
-	mi := &file_work_proto_msgTypes[45]
+	mi := &file_work_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5079,7 +5382,7 @@ func (x *LocalVolume) String() string {
 func (*LocalVolume) ProtoMessage() {}
 
 func (x *LocalVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[45]
+	mi := &file_work_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5092,7 +5395,7 @@ func (x *LocalVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalVolume.ProtoReflect.Descriptor instead.
 func (*LocalVolume) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{45}
+	return file_work_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *LocalVolume) GetId() uint64 {
@@ -5196,7 +5499,7 @@ type Version_Near struct {
 
 func (x *Version_Near) Reset() {
 	*x = Version_Near{}
-	mi := &file_work_proto_msgTypes[47]
+	mi := &file_work_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5208,7 +5511,7 @@ func (x *Version_Near) String() string {
 func (*Version_Near) ProtoMessage() {}
 
 func (x *Version_Near) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[47]
+	mi := &file_work_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5221,7 +5524,7 @@ func (x *Version_Near) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Version_Near.ProtoReflect.Descriptor instead.
 func (*Version_Near) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{10, 0}
+	return file_work_proto_rawDescGZIP(), []int{12, 0}
 }
 
 func (x *Version_Near) GetNodes() []uint64 {
@@ -5243,7 +5546,7 @@ type Sight_File struct {
 
 func (x *Sight_File) Reset() {
 	*x = Sight_File{}
-	mi := &file_work_proto_msgTypes[50]
+	mi := &file_work_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5255,7 +5558,7 @@ func (x *Sight_File) String() string {
 func (*Sight_File) ProtoMessage() {}
 
 func (x *Sight_File) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[50]
+	mi := &file_work_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5268,7 +5571,7 @@ func (x *Sight_File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sight_File.ProtoReflect.Descriptor instead.
 func (*Sight_File) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{37, 0}
+	return file_work_proto_rawDescGZIP(), []int{40, 0}
 }
 
 func (x *Sight_File) GetName() string {
@@ -5305,7 +5608,7 @@ const file_work_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
 	"work.proto\x12\n" +
-	"dc.work.v1\"\xc6\v\n" +
+	"dc.work.v1\"\x81\f\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -5347,7 +5650,8 @@ const file_work_proto_rawDesc = "" +
 	"\x04pull\x182 \x01(\x04R\x04pull\x12\x18\n" +
 	"\apulling\x183 \x01(\tR\apulling\x12\x19\n" +
 	"\bpull_for\x184 \x01(\x04R\apullFor\x12\x10\n" +
-	"\x03ids\x185 \x01(\rR\x03ids\x1a9\n" +
+	"\x03ids\x185 \x01(\rR\x03ids\x129\n" +
+	"\vinterrupted\x18< \x01(\v2\x17.dc.work.v1.InterruptedR\vinterrupted\x1a9\n" +
 	"\vPlacedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\">\n" +
@@ -5372,7 +5676,25 @@ const file_work_proto_rawDesc = "" +
 	"\x06CANARY\x10\x01\x12\v\n" +
 	"\aROLLING\x10\x02\x12\n" +
 	"\n" +
-	"\x06HALTED\x10\x03\"V\n" +
+	"\x06HALTED\x10\x03\"m\n" +
+	"\vInterrupted\x12\x16\n" +
+	"\x06paused\x18\x01 \x01(\bR\x06paused\x12.\n" +
+	"\x06awaits\x18\x02 \x03(\v2\x16.dc.work.v1.DependencyR\x06awaits\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\"\x94\x02\n" +
+	"\bRestored\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
+	"\x04type\x18\x03 \x01(\tR\x04type\x12\x10\n" +
+	"\x03uid\x18\x04 \x01(\rR\x03uid\x120\n" +
+	"\x05state\x18\x05 \x01(\x0e2\x1a.dc.work.v1.Restored.StateR\x05state\x12\x10\n" +
+	"\x03why\x18\x06 \x01(\tR\x03why\x12\x14\n" +
+	"\x05after\x18\a \x03(\tR\x05after\x12\x18\n" +
+	"\aconnect\x18\b \x03(\tR\aconnect\x12\x18\n" +
+	"\acompose\x18\t \x01(\tR\acompose\"0\n" +
+	"\x05State\x12\r\n" +
+	"\tSTARTABLE\x10\x00\x12\v\n" +
+	"\aBLOCKED\x10\x01\x12\v\n" +
+	"\aSKIPPED\x10\x02\"V\n" +
 	"\x06Health\x12\x1a\n" +
 	"\bfailures\x18\x01 \x01(\rR\bfailures\x12\x18\n" +
 	"\aproblem\x18\x02 \x01(\tR\aproblem\x12\x16\n" +
@@ -5548,7 +5870,7 @@ const file_work_proto_rawDesc = "" +
 	"\x04data\x18\x03 \x01(\fR\x04data\"A\n" +
 	"\x05Tasks\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12&\n" +
-	"\x05tasks\x18\x02 \x03(\v2\x10.dc.work.v1.TaskR\x05tasks\"\x81\x03\n" +
+	"\x05tasks\x18\x02 \x03(\v2\x10.dc.work.v1.TaskR\x05tasks\"\x99\x03\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -5564,7 +5886,8 @@ const file_work_proto_rawDesc = "" +
 	"\x04live\x18\b \x01(\bR\x04live\x12\x14\n" +
 	"\x05epoch\x18\t \x01(\x04R\x05epoch\x12!\n" +
 	"\flost_through\x18\n" +
-	" \x01(\x04R\vlostThrough\x1a9\n" +
+	" \x01(\x04R\vlostThrough\x12\x16\n" +
+	"\x06former\x18\x14 \x01(\bR\x06former\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"[\n" +
@@ -5579,17 +5902,21 @@ const file_work_proto_rawDesc = "" +
 	"\x06events\x18\x03 \x03(\v2\x11.dc.work.v1.EventR\x06events\"-\n" +
 	"\x05Quota\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x12\n" +
-	"\x04most\x18\x02 \x03(\x03R\x04most\"\xeb\x01\n" +
+	"\x04most\x18\x02 \x03(\x03R\x04most\"\xaa\x02\n" +
 	"\bSettings\x12)\n" +
 	"\x06quotas\x18\x01 \x03(\v2\x11.dc.work.v1.QuotaR\x06quotas\x12\x17\n" +
 	"\akeep_ms\x18\x02 \x01(\x03R\x06keepMs\x12,\n" +
 	"\x0fexpects_backups\x18\x03 \x01(\bH\x00R\x0eexpectsBackups\x88\x01\x01\x12\x17\n" +
 	"\x04home\x18\n" +
 	" \x01(\bH\x01R\x04home\x88\x01\x01\x12&\n" +
-	"\fworkers_only\x18\x14 \x01(\bH\x02R\vworkersOnly\x88\x01\x01B\x12\n" +
+	"\fworkers_only\x18\x14 \x01(\bH\x02R\vworkersOnly\x88\x01\x01\x12=\n" +
+	"\rbackup_alerts\x18\x1e \x01(\v2\x18.dc.work.v1.BackupAlertsR\fbackupAlertsB\x12\n" +
 	"\x10_expects_backupsB\a\n" +
 	"\x05_homeB\x0f\n" +
-	"\r_workers_only\"\xa5\x03\n" +
+	"\r_workers_only\"H\n" +
+	"\fBackupAlerts\x12\x1b\n" +
+	"\tfailed_ms\x18\x01 \x01(\x03R\bfailedMs\x12\x1b\n" +
+	"\tmissed_ms\x18\x02 \x01(\x03R\bmissedMs\"\xbe\x03\n" +
 	"\aControl\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12,\n" +
 	"\x04verb\x18\x02 \x01(\x0e2\x18.dc.work.v1.Control.VerbR\x04verb\x12\x16\n" +
@@ -5597,7 +5924,7 @@ const file_work_proto_rawDesc = "" +
 	"\x04task\x18\x04 \x01(\rH\x00R\x04task\x88\x01\x01\x12*\n" +
 	"\x06freeze\x18\n" +
 	" \x01(\v2\x12.dc.work.v1.FreezeR\x06freeze\x129\n" +
-	"\vbreakpoints\x18\x14 \x01(\v2\x17.dc.work.v1.BreakpointsR\vbreakpoints\"\xb8\x01\n" +
+	"\vbreakpoints\x18\x14 \x01(\v2\x17.dc.work.v1.BreakpointsR\vbreakpoints\"\xd1\x01\n" +
 	"\x04Verb\x12\t\n" +
 	"\x05START\x10\x00\x12\b\n" +
 	"\x04STOP\x10\x01\x12\b\n" +
@@ -5615,7 +5942,10 @@ const file_work_proto_rawDesc = "" +
 	"\n" +
 	"\x06FORGET\x10\v\x12\x13\n" +
 	"\x0fSET_BREAKPOINTS\x10\x14\x12\x12\n" +
-	"\x0eHIT_BREAKPOINT\x10\x15B\a\n" +
+	"\x0eHIT_BREAKPOINT\x10\x15\x12\n" +
+	"\n" +
+	"\x06RESUME\x10\x1e\x12\v\n" +
+	"\aABANDON\x10\x1fB\a\n" +
 	"\x05_task\"\xa5\x01\n" +
 	"\x04Plan\x125\n" +
 	"\n" +
@@ -5890,145 +6220,153 @@ func file_work_proto_rawDescGZIP() []byte {
 	return file_work_proto_rawDescData
 }
 
-var file_work_proto_enumTypes = make([]protoimpl.EnumInfo, 12)
-var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
+var file_work_proto_enumTypes = make([]protoimpl.EnumInfo, 13)
+var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
 var file_work_proto_goTypes = []any{
 	(Job_Kind)(0),          // 0: dc.work.v1.Job.Kind
 	(Job_Phase)(0),         // 1: dc.work.v1.Job.Phase
 	(Job_Update)(0),        // 2: dc.work.v1.Job.Update
-	(Dependency_On)(0),     // 3: dc.work.v1.Dependency.On
-	(Shape_Restart)(0),     // 4: dc.work.v1.Shape.Restart
-	(Task_State)(0),        // 5: dc.work.v1.Task.State
-	(Task_Cause)(0),        // 6: dc.work.v1.Task.Cause
-	(Control_Verb)(0),      // 7: dc.work.v1.Control.Verb
-	(Decision_What)(0),     // 8: dc.work.v1.Decision.What
-	(Outcome_What)(0),      // 9: dc.work.v1.Outcome.What
-	(Look_At)(0),           // 10: dc.work.v1.Look.At
-	(LocalVolume_State)(0), // 11: dc.work.v1.LocalVolume.State
-	(*Job)(nil),            // 12: dc.work.v1.Job
-	(*Health)(nil),         // 13: dc.work.v1.Health
-	(*Freeze)(nil),         // 14: dc.work.v1.Freeze
-	(*Owner)(nil),          // 15: dc.work.v1.Owner
-	(*Signal)(nil),         // 16: dc.work.v1.Signal
-	(*Dependency)(nil),     // 17: dc.work.v1.Dependency
-	(*Shape)(nil),          // 18: dc.work.v1.Shape
-	(*Sbatch)(nil),         // 19: dc.work.v1.Sbatch
-	(*Pull)(nil),           // 20: dc.work.v1.Pull
-	(*Stages)(nil),         // 21: dc.work.v1.Stages
-	(*Version)(nil),        // 22: dc.work.v1.Version
-	(*Task)(nil),           // 23: dc.work.v1.Task
-	(*Consumed)(nil),       // 24: dc.work.v1.Consumed
-	(*Sealed)(nil),         // 25: dc.work.v1.Sealed
-	(*Span)(nil),           // 26: dc.work.v1.Span
-	(*Tasks)(nil),          // 27: dc.work.v1.Tasks
-	(*Node)(nil),           // 28: dc.work.v1.Node
-	(*Event)(nil),          // 29: dc.work.v1.Event
-	(*Events)(nil),         // 30: dc.work.v1.Events
-	(*Quota)(nil),          // 31: dc.work.v1.Quota
-	(*Settings)(nil),       // 32: dc.work.v1.Settings
-	(*Control)(nil),        // 33: dc.work.v1.Control
-	(*Plan)(nil),           // 34: dc.work.v1.Plan
-	(*Placement)(nil),      // 35: dc.work.v1.Placement
-	(*Eviction)(nil),       // 36: dc.work.v1.Eviction
-	(*Decision)(nil),       // 37: dc.work.v1.Decision
-	(*Outcome)(nil),        // 38: dc.work.v1.Outcome
-	(*Heartbeat)(nil),      // 39: dc.work.v1.Heartbeat
-	(*Orders)(nil),         // 40: dc.work.v1.Orders
-	(*Assignment)(nil),     // 41: dc.work.v1.Assignment
-	(*Peers)(nil),          // 42: dc.work.v1.Peers
-	(*Allocation)(nil),     // 43: dc.work.v1.Allocation
-	(*Endpoint)(nil),       // 44: dc.work.v1.Endpoint
-	(*Load)(nil),           // 45: dc.work.v1.Load
-	(*HeldGPU)(nil),        // 46: dc.work.v1.HeldGPU
-	(*Attempt)(nil),        // 47: dc.work.v1.Attempt
-	(*Look)(nil),           // 48: dc.work.v1.Look
-	(*Sight)(nil),          // 49: dc.work.v1.Sight
-	(*Usage)(nil),          // 50: dc.work.v1.Usage
-	(*Exec)(nil),           // 51: dc.work.v1.Exec
-	(*ExecOutput)(nil),     // 52: dc.work.v1.ExecOutput
-	(*Delegation)(nil),     // 53: dc.work.v1.Delegation
-	(*Placed)(nil),         // 54: dc.work.v1.Placed
-	(*Breakpoints)(nil),    // 55: dc.work.v1.Breakpoints
-	(*Breakpoint)(nil),     // 56: dc.work.v1.Breakpoint
-	(*LocalVolume)(nil),    // 57: dc.work.v1.LocalVolume
-	nil,                    // 58: dc.work.v1.Job.PlacedEntry
-	(*Version_Near)(nil),   // 59: dc.work.v1.Version.Near
-	nil,                    // 60: dc.work.v1.Node.LabelsEntry
-	nil,                    // 61: dc.work.v1.Peers.HostsEntry
-	(*Sight_File)(nil),     // 62: dc.work.v1.Sight.File
-	nil,                    // 63: dc.work.v1.Placed.MountsEntry
+	(Restored_State)(0),    // 3: dc.work.v1.Restored.State
+	(Dependency_On)(0),     // 4: dc.work.v1.Dependency.On
+	(Shape_Restart)(0),     // 5: dc.work.v1.Shape.Restart
+	(Task_State)(0),        // 6: dc.work.v1.Task.State
+	(Task_Cause)(0),        // 7: dc.work.v1.Task.Cause
+	(Control_Verb)(0),      // 8: dc.work.v1.Control.Verb
+	(Decision_What)(0),     // 9: dc.work.v1.Decision.What
+	(Outcome_What)(0),      // 10: dc.work.v1.Outcome.What
+	(Look_At)(0),           // 11: dc.work.v1.Look.At
+	(LocalVolume_State)(0), // 12: dc.work.v1.LocalVolume.State
+	(*Job)(nil),            // 13: dc.work.v1.Job
+	(*Interrupted)(nil),    // 14: dc.work.v1.Interrupted
+	(*Restored)(nil),       // 15: dc.work.v1.Restored
+	(*Health)(nil),         // 16: dc.work.v1.Health
+	(*Freeze)(nil),         // 17: dc.work.v1.Freeze
+	(*Owner)(nil),          // 18: dc.work.v1.Owner
+	(*Signal)(nil),         // 19: dc.work.v1.Signal
+	(*Dependency)(nil),     // 20: dc.work.v1.Dependency
+	(*Shape)(nil),          // 21: dc.work.v1.Shape
+	(*Sbatch)(nil),         // 22: dc.work.v1.Sbatch
+	(*Pull)(nil),           // 23: dc.work.v1.Pull
+	(*Stages)(nil),         // 24: dc.work.v1.Stages
+	(*Version)(nil),        // 25: dc.work.v1.Version
+	(*Task)(nil),           // 26: dc.work.v1.Task
+	(*Consumed)(nil),       // 27: dc.work.v1.Consumed
+	(*Sealed)(nil),         // 28: dc.work.v1.Sealed
+	(*Span)(nil),           // 29: dc.work.v1.Span
+	(*Tasks)(nil),          // 30: dc.work.v1.Tasks
+	(*Node)(nil),           // 31: dc.work.v1.Node
+	(*Event)(nil),          // 32: dc.work.v1.Event
+	(*Events)(nil),         // 33: dc.work.v1.Events
+	(*Quota)(nil),          // 34: dc.work.v1.Quota
+	(*Settings)(nil),       // 35: dc.work.v1.Settings
+	(*BackupAlerts)(nil),   // 36: dc.work.v1.BackupAlerts
+	(*Control)(nil),        // 37: dc.work.v1.Control
+	(*Plan)(nil),           // 38: dc.work.v1.Plan
+	(*Placement)(nil),      // 39: dc.work.v1.Placement
+	(*Eviction)(nil),       // 40: dc.work.v1.Eviction
+	(*Decision)(nil),       // 41: dc.work.v1.Decision
+	(*Outcome)(nil),        // 42: dc.work.v1.Outcome
+	(*Heartbeat)(nil),      // 43: dc.work.v1.Heartbeat
+	(*Orders)(nil),         // 44: dc.work.v1.Orders
+	(*Assignment)(nil),     // 45: dc.work.v1.Assignment
+	(*Peers)(nil),          // 46: dc.work.v1.Peers
+	(*Allocation)(nil),     // 47: dc.work.v1.Allocation
+	(*Endpoint)(nil),       // 48: dc.work.v1.Endpoint
+	(*Load)(nil),           // 49: dc.work.v1.Load
+	(*HeldGPU)(nil),        // 50: dc.work.v1.HeldGPU
+	(*Attempt)(nil),        // 51: dc.work.v1.Attempt
+	(*Look)(nil),           // 52: dc.work.v1.Look
+	(*Sight)(nil),          // 53: dc.work.v1.Sight
+	(*Usage)(nil),          // 54: dc.work.v1.Usage
+	(*Exec)(nil),           // 55: dc.work.v1.Exec
+	(*ExecOutput)(nil),     // 56: dc.work.v1.ExecOutput
+	(*Delegation)(nil),     // 57: dc.work.v1.Delegation
+	(*Placed)(nil),         // 58: dc.work.v1.Placed
+	(*Breakpoints)(nil),    // 59: dc.work.v1.Breakpoints
+	(*Breakpoint)(nil),     // 60: dc.work.v1.Breakpoint
+	(*LocalVolume)(nil),    // 61: dc.work.v1.LocalVolume
+	nil,                    // 62: dc.work.v1.Job.PlacedEntry
+	(*Version_Near)(nil),   // 63: dc.work.v1.Version.Near
+	nil,                    // 64: dc.work.v1.Node.LabelsEntry
+	nil,                    // 65: dc.work.v1.Peers.HostsEntry
+	(*Sight_File)(nil),     // 66: dc.work.v1.Sight.File
+	nil,                    // 67: dc.work.v1.Placed.MountsEntry
 }
 var file_work_proto_depIdxs = []int32{
 	0,  // 0: dc.work.v1.Job.kind:type_name -> dc.work.v1.Job.Kind
 	1,  // 1: dc.work.v1.Job.phase:type_name -> dc.work.v1.Job.Phase
-	15, // 2: dc.work.v1.Job.owner:type_name -> dc.work.v1.Owner
+	18, // 2: dc.work.v1.Job.owner:type_name -> dc.work.v1.Owner
 	2,  // 3: dc.work.v1.Job.update:type_name -> dc.work.v1.Job.Update
-	58, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
-	14, // 5: dc.work.v1.Job.freeze:type_name -> dc.work.v1.Freeze
-	55, // 6: dc.work.v1.Job.breakpoints:type_name -> dc.work.v1.Breakpoints
-	16, // 7: dc.work.v1.Job.signals:type_name -> dc.work.v1.Signal
-	17, // 8: dc.work.v1.Job.awaits:type_name -> dc.work.v1.Dependency
-	21, // 9: dc.work.v1.Job.stages:type_name -> dc.work.v1.Stages
-	13, // 10: dc.work.v1.Job.health:type_name -> dc.work.v1.Health
-	3,  // 11: dc.work.v1.Dependency.on:type_name -> dc.work.v1.Dependency.On
-	0,  // 12: dc.work.v1.Shape.kind:type_name -> dc.work.v1.Job.Kind
-	17, // 13: dc.work.v1.Shape.after:type_name -> dc.work.v1.Dependency
-	21, // 14: dc.work.v1.Shape.stages:type_name -> dc.work.v1.Stages
-	4,  // 15: dc.work.v1.Shape.restart:type_name -> dc.work.v1.Shape.Restart
-	19, // 16: dc.work.v1.Shape.sbatch:type_name -> dc.work.v1.Sbatch
-	18, // 17: dc.work.v1.Pull.shape:type_name -> dc.work.v1.Shape
-	59, // 18: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
-	53, // 19: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
-	20, // 20: dc.work.v1.Version.pull:type_name -> dc.work.v1.Pull
-	5,  // 21: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
-	6,  // 22: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
-	25, // 23: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
-	24, // 24: dc.work.v1.Task.consumed:type_name -> dc.work.v1.Consumed
-	26, // 25: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
-	26, // 26: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
-	23, // 27: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
-	60, // 28: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
-	29, // 29: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
-	31, // 30: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
-	7,  // 31: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
-	14, // 32: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
-	55, // 33: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
-	35, // 34: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
-	36, // 35: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
-	37, // 36: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
-	6,  // 37: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
-	8,  // 38: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
-	9,  // 39: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
-	25, // 40: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
-	59, // 41: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
-	24, // 42: dc.work.v1.Outcome.consumed:type_name -> dc.work.v1.Consumed
-	41, // 43: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
-	57, // 44: dc.work.v1.Orders.removed:type_name -> dc.work.v1.LocalVolume
-	15, // 45: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
-	16, // 46: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
-	43, // 47: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
-	53, // 48: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
-	55, // 49: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
-	42, // 50: dc.work.v1.Assignment.peers:type_name -> dc.work.v1.Peers
-	61, // 51: dc.work.v1.Peers.hosts:type_name -> dc.work.v1.Peers.HostsEntry
-	28, // 52: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
-	46, // 53: dc.work.v1.Load.gpus:type_name -> dc.work.v1.HeldGPU
-	47, // 54: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
-	10, // 55: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
-	26, // 56: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
-	62, // 57: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
-	50, // 58: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
-	47, // 59: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
-	15, // 60: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
-	53, // 61: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
-	63, // 62: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
-	56, // 63: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
-	11, // 64: dc.work.v1.LocalVolume.state:type_name -> dc.work.v1.LocalVolume.State
-	65, // [65:65] is the sub-list for method output_type
-	65, // [65:65] is the sub-list for method input_type
-	65, // [65:65] is the sub-list for extension type_name
-	65, // [65:65] is the sub-list for extension extendee
-	0,  // [0:65] is the sub-list for field type_name
+	62, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
+	17, // 5: dc.work.v1.Job.freeze:type_name -> dc.work.v1.Freeze
+	59, // 6: dc.work.v1.Job.breakpoints:type_name -> dc.work.v1.Breakpoints
+	19, // 7: dc.work.v1.Job.signals:type_name -> dc.work.v1.Signal
+	20, // 8: dc.work.v1.Job.awaits:type_name -> dc.work.v1.Dependency
+	24, // 9: dc.work.v1.Job.stages:type_name -> dc.work.v1.Stages
+	16, // 10: dc.work.v1.Job.health:type_name -> dc.work.v1.Health
+	14, // 11: dc.work.v1.Job.interrupted:type_name -> dc.work.v1.Interrupted
+	20, // 12: dc.work.v1.Interrupted.awaits:type_name -> dc.work.v1.Dependency
+	3,  // 13: dc.work.v1.Restored.state:type_name -> dc.work.v1.Restored.State
+	4,  // 14: dc.work.v1.Dependency.on:type_name -> dc.work.v1.Dependency.On
+	0,  // 15: dc.work.v1.Shape.kind:type_name -> dc.work.v1.Job.Kind
+	20, // 16: dc.work.v1.Shape.after:type_name -> dc.work.v1.Dependency
+	24, // 17: dc.work.v1.Shape.stages:type_name -> dc.work.v1.Stages
+	5,  // 18: dc.work.v1.Shape.restart:type_name -> dc.work.v1.Shape.Restart
+	22, // 19: dc.work.v1.Shape.sbatch:type_name -> dc.work.v1.Sbatch
+	21, // 20: dc.work.v1.Pull.shape:type_name -> dc.work.v1.Shape
+	63, // 21: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
+	57, // 22: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
+	23, // 23: dc.work.v1.Version.pull:type_name -> dc.work.v1.Pull
+	6,  // 24: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
+	7,  // 25: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
+	28, // 26: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
+	27, // 27: dc.work.v1.Task.consumed:type_name -> dc.work.v1.Consumed
+	29, // 28: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
+	29, // 29: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
+	26, // 30: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
+	64, // 31: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
+	32, // 32: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
+	34, // 33: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
+	36, // 34: dc.work.v1.Settings.backup_alerts:type_name -> dc.work.v1.BackupAlerts
+	8,  // 35: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
+	17, // 36: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
+	59, // 37: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
+	39, // 38: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
+	40, // 39: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
+	41, // 40: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
+	7,  // 41: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
+	9,  // 42: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
+	10, // 43: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
+	28, // 44: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
+	63, // 45: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
+	27, // 46: dc.work.v1.Outcome.consumed:type_name -> dc.work.v1.Consumed
+	45, // 47: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
+	61, // 48: dc.work.v1.Orders.removed:type_name -> dc.work.v1.LocalVolume
+	18, // 49: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
+	19, // 50: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
+	47, // 51: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
+	57, // 52: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
+	59, // 53: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
+	46, // 54: dc.work.v1.Assignment.peers:type_name -> dc.work.v1.Peers
+	65, // 55: dc.work.v1.Peers.hosts:type_name -> dc.work.v1.Peers.HostsEntry
+	31, // 56: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
+	50, // 57: dc.work.v1.Load.gpus:type_name -> dc.work.v1.HeldGPU
+	51, // 58: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
+	11, // 59: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
+	29, // 60: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
+	66, // 61: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
+	54, // 62: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
+	51, // 63: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
+	18, // 64: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
+	57, // 65: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
+	67, // 66: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
+	60, // 67: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
+	12, // 68: dc.work.v1.LocalVolume.state:type_name -> dc.work.v1.LocalVolume.State
+	69, // [69:69] is the sub-list for method output_type
+	69, // [69:69] is the sub-list for method input_type
+	69, // [69:69] is the sub-list for extension type_name
+	69, // [69:69] is the sub-list for extension extendee
+	0,  // [0:69] is the sub-list for field type_name
 }
 
 func init() { file_work_proto_init() }
@@ -6036,17 +6374,17 @@ func file_work_proto_init() {
 	if File_work_proto != nil {
 		return
 	}
-	file_work_proto_msgTypes[4].OneofWrappers = []any{}
-	file_work_proto_msgTypes[20].OneofWrappers = []any{}
-	file_work_proto_msgTypes[21].OneofWrappers = []any{}
-	file_work_proto_msgTypes[40].OneofWrappers = []any{}
+	file_work_proto_msgTypes[6].OneofWrappers = []any{}
+	file_work_proto_msgTypes[22].OneofWrappers = []any{}
+	file_work_proto_msgTypes[24].OneofWrappers = []any{}
+	file_work_proto_msgTypes[43].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_work_proto_rawDesc), len(file_work_proto_rawDesc)),
-			NumEnums:      12,
-			NumMessages:   52,
+			NumEnums:      13,
+			NumMessages:   55,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

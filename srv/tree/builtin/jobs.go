@@ -40,6 +40,12 @@ func (b *set) jobsTree() tree.Tree {
 			Registry: jobRegistry{b.registry}, Breakpoints: b.breakpoints,
 			Auth: env.Auth, Audit: env.Audit, CheckSecrets: users.CheckSecrets, Logins: users.Logins,
 			NewOwner: users.JobOwner, CheckSessionSecrets: users.CheckSessionSecrets, Names: env.Auth.Names,
+			Cluster: env.Cluster, Restoring: func() bool { return env.Map().UnfinishedRestore() != "" },
+			Former: func(id dc.NodeID) bool {
+				// Ids go on after a restore, and a map that has this node has all that have joined before it.
+				_, listed := env.Directory.Member(id)
+				return !listed && id < env.Node && len(env.Map().GetGroups()) > 0
+			},
 			Member: func(id dc.NodeID) (job.Member, bool) {
 				m, ok := env.Directory.Member(id)
 				return job.Member{

@@ -70,6 +70,9 @@ func (j *openJob) handOver(c *command.JobsSubmit) {
 	if j.Ended() {
 		if j.Reason == RestoreReason {
 			next.stop(false, RestoreReason)
+			if j.Interrupted != nil { // only restores of 0.16 set it, so older replicas never differ here
+				next.Interrupted = proto.CloneOf(j.Interrupted)
+			}
 			s.Delete(key(rowEnded, uint64(next.EndedMs), next.Id)) // see Restore
 		} else {
 			next.stop(false, reason)

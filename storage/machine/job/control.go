@@ -23,6 +23,11 @@ func (s *step) control(uid uint32, c *work.Control) error {
 		return j.controlTask(c)
 	case c.Verb == work.Control_FORGET:
 		return j.forget()
+	case c.Verb == work.Control_RESUME:
+		return j.resume()
+	case c.Verb == work.Control_ABANDON:
+		j.abandon()
+		return nil
 	case c.Verb == work.Control_STOP || c.Verb == work.Control_KILL:
 		j.stop(c.Verb == work.Control_KILL, "")
 		return nil
@@ -209,6 +214,7 @@ func (s *step) configure(change *work.Settings) error {
 	all.Home = cmp.Or(change.Home, all.Home)
 	all.WorkersOnly = cmp.Or(change.WorkersOnly, all.WorkersOnly)
 	all.ExpectsBackups = cmp.Or(change.ExpectsBackups, all.ExpectsBackups)
+	all.BackupAlerts = cmp.Or(change.BackupAlerts, all.BackupAlerts)
 	for _, q := range change.Quotas {
 		all.Quotas = slices.DeleteFunc(all.Quotas, func(old *work.Quota) bool { return old.Uid == q.Uid })
 		if work.AmountOf(q.Most) != (work.Amount{}) {

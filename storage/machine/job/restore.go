@@ -25,7 +25,7 @@ func Restore(e *edit.Editor, floor uint64) (stopped []string) {
 		s.begin()
 		s.state.LastFence = max(s.state.LastFence, floor)
 		for j := range LiveJobs(s) {
-			live = append(live, &work.Job{Id: j.Id, Phase: j.Phase})
+			live = append(live, &work.Job{Id: j.Id, Phase: j.Phase, Interrupted: interruptionOf(s, j)})
 		}
 		for _, v := range s.Scan(under(key(rowNode))) {
 			nodes = append(nodes, decode[work.Node](v))
@@ -37,7 +37,9 @@ func Restore(e *edit.Editor, floor uint64) (stopped []string) {
 	for _, was := range live {
 		do(func(s *step) {
 			j := s.job(was.Id)
-			j.stopWithoutNodes()
+			if j.stopWithoutNodes(); was.Phase != work.Job_STOPPING {
+				j.Interrupted = was.Interrupted
+			}
 			if was.Phase != work.Job_STOPPING && ByName(s, j.Name).GetId() == j.Id {
 				// It does not expire as other ended jobs do: its spec is needed until somebody starts it.
 				s.Delete(key(rowEnded, uint64(j.EndedMs), j.Id))
@@ -47,6 +49,14 @@ func Restore(e *edit.Editor, floor uint64) (stopped []string) {
 	}
 	do(func(s *step) { s.expire(nodes) })
 	return stopped
+}
+
+func interruptionOf(r storage.Reader, j *work.Job) *work.Interrupted {
+	was := &work.Interrupted{Paused: j.Paused && j.Freeze == nil, Awaits: j.Awaits, Reason: j.Reason}
+	if _, deferred := r.Get(key(rowDeferred, j.Id)); deferred {
+		was.Reason = droppedUpdate
+	}
+	return was
 }
 
 // stopWithoutNodes ends a job whose nodes will never report. The output of its running tasks was only on those nodes,

@@ -32,6 +32,14 @@ func (s *step) submitSbatch(c *command.JobsSubmit) {
 // dependencies returns the jobs that a submission waits for. A singleton also waits for all of its owner's live jobs
 // with the same submitted name; waiting for the latest alone would let it run early if that is cancelled.
 func dependencies(r storage.Reader, c *command.JobsSubmit) []*work.Dependency {
+	return dependenciesAmong(r, c, func(id uint64) bool {
+		_, live := r.Get(key(rowLive, id))
+		return live
+	})
+}
+
+// dependenciesAmong is dependencies with another meaning of live.
+func dependenciesAmong(r storage.Reader, c *command.JobsSubmit, live func(id uint64) bool) []*work.Dependency {
 	after := slices.Clip(c.Shape.After)
 	if !c.Shape.Sbatch.GetSingleton() {
 		return after
@@ -48,7 +56,7 @@ func dependencies(r storage.Reader, c *command.JobsSubmit) []*work.Dependency {
 		ids = append(ids, last(id))
 	}
 	for _, id := range ids {
-		if _, live := r.Get(key(rowLive, id)); !live {
+		if !live(id) {
 			continue
 		}
 		other := ByID(r, id)
