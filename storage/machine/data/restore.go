@@ -6,6 +6,7 @@ import (
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/edit"
+	"missingos/storage/machine/internal/rowkinds"
 )
 
 // Restore prepares the state of a backup for a new cluster. All blocks are now on one node, no old node has garbage to
@@ -32,7 +33,5 @@ func RestorePlaced(e *edit.Editor, place func(file.Location) (dc.NodeID, error))
 		row.Nodes = []uint64{uint64(node)}
 		tx.Set(k, encode(row))
 	})
-	e.Delete(prefix(key(kindGarbage, 0)))
-	e.Delete(prefix(key(kindSession, 0)))
-	e.Delete(prefix(delegationsKey()))
+	rowkinds.Data.Clear(e)
 }

@@ -4,6 +4,7 @@ import (
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/edit"
+	"missingos/storage/machine/internal/rowkinds"
 )
 
 // Restore prepares the state of a backup for a new cluster. Later revisions are above floor, and the history before
@@ -14,8 +15,8 @@ func Restore(e *edit.Editor, floor uint64) {
 		floor = max(state.Revision+1, floor)
 		state.Revision = floor
 		tx.Set(stateKey, encode(state))
-		tx.Delete(holdersKey)
 	})
+	rowkinds.KV.Clear(e)
 	e.Each(under([]byte{rowTable}), func(tx storage.Tx, key, value []byte) {
 		t := &command.KVTable{}
 		if decode(value, t); !t.Dropped {

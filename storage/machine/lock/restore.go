@@ -4,6 +4,7 @@ import (
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/edit"
+	"missingos/storage/machine/internal/rowkinds"
 )
 
 // Restore prepares the state of a backup for a new cluster. It ends all sessions, which frees their locks and removes
@@ -24,9 +25,6 @@ func Restore(e *edit.Editor, floor uint64) {
 		}
 		return len(next) > 0
 	})
-	for _, row := range []byte{rowQueue, rowDue, rowNode} { // of the queues, only lock-delays are left
-		e.Delete(prefixed([]byte{row}))
-	}
 	repeat(e, func(s *stage) bool {
 		res, err := s.compact(&command.LockCompact{Through: s.state.Revision})
 		e.Fail(err)
@@ -39,6 +37,7 @@ func Restore(e *edit.Editor, floor uint64) {
 		markKeysRestored(st)
 		return false
 	})
+	rowkinds.Lock.Clear(e) // of the queues, only lock-delays are left
 }
 
 // repeat runs step as a command until it returns false.

@@ -11,11 +11,12 @@ import (
 	"missingos/storage/command"
 	"missingos/storage/edit"
 	"missingos/storage/machine/internal/codec"
+	"missingos/storage/machine/internal/rowkinds"
 )
 
-// Restore makes the state of a backup that of a new cluster. It keeps the groups, the descriptors, the users, the
-// policy and the sealed secrets, and removes everything else: nodes, tokens, logins and the authority. Then it applies
-// init, the encoded first command of the new cluster, and places all groups on that command's node.
+// Restore makes the state of a backup that of a new cluster. It removes the rows that [rowkinds.Meta] does not keep,
+// such as nodes, tokens, logins and the authority. Then it applies init, the encoded first command of the new cluster,
+// and places all groups on that command's node.
 func Restore(e *edit.Editor, init []byte) {
 	var old *command.MetaCluster
 	var groups []*command.MetaGroup
@@ -23,9 +24,12 @@ func Restore(e *edit.Editor, init []byte) {
 		old, _ = Cluster(r)
 		groups = slices.Collect(Groups(r))
 	})
-	e.Each(storage.Span{KeysOnly: true}, func(tx storage.Tx, key, _ []byte) {
-		if !DescriptorRow(key) && !AuthRow(key) {
-			tx.Delete(key)
+	rowkinds.Meta.Clear(e)
+	e.Each(prefix([]byte{rowUserGroup}), func(tx storage.Tx, _, value []byte) {
+		g := &command.MetaUserGroup{}
+		codec.Decode(value, g)
+		for _, user := range membersOnlyOf(g, nil) {
+			tx.Set(memberKey(user, g.Gid), []byte{1})
 		}
 	})
 	e.Do(func(tx storage.Tx) {

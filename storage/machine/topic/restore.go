@@ -5,13 +5,14 @@ import (
 	"missingos/storage/command"
 	"missingos/storage/edit"
 	"missingos/storage/machine/internal/codec"
+	"missingos/storage/machine/internal/rowkinds"
 )
 
 // Restore prepares the state of a backup for a new cluster. Messages that readers held can be delivered again at once,
 // and those deliveries do not count towards a dead letter. Later leases have numbers above floor, so an
 // acknowledgement that was meant for the old cluster matches none of them.
 func Restore(e *edit.Editor, floor uint64) {
-	e.Delete(under(key(rowMember)))
+	rowkinds.Topic.Clear(e)
 	e.Each(under(key(rowFlights)), func(tx storage.Tx, k, page []byte) {
 		var row []byte
 		for f := range eachFlight(page) {
