@@ -20,6 +20,7 @@ import (
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
+	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/meta"
 )
@@ -44,7 +45,7 @@ func inWorld(t *testing.T, test func(w *world)) {
 		w := &world{T: t, s: New(Config{Cluster: "c"}), dir: t.TempDir(), signer: newSigner(t)}
 		w.key = string(ssh.MarshalAuthorizedKey(w.signer.PublicKey()))
 		w.memory = replica.NewMemory(dc.MetaGroup, w.s.Attach(replica.Kind{
-			Machine: meta.New,
+			Machine: func() storage.Machine { return forgetful{meta.New()} },
 			Lead:    func(ctx context.Context, _ replica.Replica) { <-ctx.Done() },
 			Applied: func(dc.GroupID, dc.Index, []any) {},
 		}))

@@ -99,7 +99,13 @@ func New(cfg Config) *Service {
 func (s *Service) Attach(kind replica.Kind) replica.Kind {
 	inner := kind
 	kind.Lead = func(ctx context.Context, r replica.Replica) {
-		defer s.begin(r)()
+		l, end := s.begin(r)
+		defer end()
+		var repair sync.WaitGroup
+		defer repair.Wait()
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		repair.Go(func() { s.repairMembers(ctx, l) })
 		inner.Lead(ctx, r)
 	}
 	kind.Applied = func(g dc.GroupID, index dc.Index, events []any) {
@@ -113,14 +119,14 @@ func (s *Service) Attach(kind replica.Kind) replica.Kind {
 	return kind
 }
 
-func (s *Service) begin(r replica.Replica) (end func()) {
-	l := &leader{
+func (s *Service) begin(r replica.Replica) (l *leader, end func()) {
+	l = &leader{
 		replica: r, base: 1 + rand.Uint64()>>1, confirming: make(chan struct{}, 1), changing: make(chan struct{}, 1),
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.leader, s.logins = l, map[dc.NodeID]uint64{}
-	return func() {
+	return l, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if s.leader == l {
