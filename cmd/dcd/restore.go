@@ -110,6 +110,9 @@ func restoreNode(ctx context.Context, args []string, stdout, stderr io.Writer) (
 	} else if err != nil {
 		return err
 	}
+	if err := keepLog(stderr, dir, b); err != nil {
+		return err
+	}
 	id, err := dir.Finish(ctx)
 	if err != nil {
 		return err

@@ -74,6 +74,9 @@ func (r *Restoring) ShardDir(g dc.GroupID) string { return filepath.Join(r.group
 // BlocksDir returns where the blocks belong.
 func (r *Restoring) BlocksDir() string { return builtin.BlocksDir(r.stage) }
 
+// KeepAllLogLines keeps the new cluster from deleting old lines until somebody sets the log's retention.
+func (r *Restoring) KeepAllLogLines() error { return builtin.KeepAllLogLines(r.stage) }
+
 // Address is what other nodes will dial.
 func (r *Restoring) Address() string {
 	return cmp.Or(r.config.Advertise, advertised(r.config.Listen, nil))

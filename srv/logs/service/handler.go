@@ -120,6 +120,8 @@ func (s *Service) status() *dcpb.LogStatus {
 		status.Problem = oneLine("lines cannot be stored: " + (*err).Error())
 	} else if copies.Err != nil {
 		status.Problem = oneLine("segments cannot be copied to /dc/data: " + copies.Err.Error())
+	} else {
+		status.Problem = oneLine(s.settingsProblem())
 	}
 	if s.syslog != nil {
 		status.SyslogAddress = s.syslog.Address()

@@ -107,7 +107,7 @@ func (s *Service) open(dir string) {
 	s.settings.load(dir)
 	s.losses.woken = make(chan struct{}, 1)
 	s.copier = segment.NewCopier(segment.Config{
-		Archive: s.archive, Node: env.Name, Dir: dir, Retention: s.retention, Sweeps: s.sweeps,
+		Archive: s.archive, Node: env.Name, Dir: dir, Retention: s.copyRetention, Sweeps: s.sweeps,
 		Now:    func() time.Time { return s.store.Now() },
 		Sealed: func() []segment.File { return s.store.Sealed() },
 	})
@@ -123,7 +123,9 @@ func (s *Service) Register(r grpc.ServiceRegistrar) { dcpb.RegisterLogServer(r, 
 
 // Loops are the service's background work.
 func (s *Service) Loops() []tree.Loop {
-	loops := []tree.Loop{s.maintain, s.gossip, s.copier.Run, s.audit.maintain, s.audit.copier.Run, s.audit.copyTails}
+	loops := []tree.Loop{
+		s.maintain, s.gossip, s.keepStored, s.copier.Run, s.audit.maintain, s.audit.copier.Run, s.audit.copyTails,
+	}
 	if s.syslog != nil {
 		loops = append(loops, func(ctx context.Context) { s.syslog.Serve(ctx, sink{s}, s.uid) })
 	}
@@ -207,7 +209,9 @@ func (s *Service) ageOf(first int64) time.Duration {
 }
 
 // sweeps picks one node to remove the old copies of nodes that are gone.
-func (s *Service) sweeps() bool {
+func (s *Service) sweeps() bool { return s.isFirstMember() && !s.retentionUnknown() }
+
+func (s *Service) isFirstMember() bool {
 	for _, m := range s.env.Directory.Members() {
 		if !m.Down && !m.Worker {
 			return m.ID == s.env.Node

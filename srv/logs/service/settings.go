@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/logs/store"
@@ -46,18 +47,22 @@ const (
 	gossipEvery = 5 * time.Minute
 )
 
-// settings spread by gossip, and the latest change wins. In a Raft group they could not be changed, or learned by a new
-// node, while the cluster is in the trouble that fills its logs.
+// settings spread by gossip, and the latest change wins. If they were only in /dc/data (settings_stored.go), they could
+// not be changed, or learned by a new node, while the cluster is in the trouble that fills its logs.
 type settings struct {
 	dir     string
 	current atomic.Pointer[dcpb.LogSettings] // never changed in place
 	saving  sync.Mutex
+
+	changed      chan struct{} // holds a token until a change has been compared with the stored settings
+	readStored   atomic.Bool
+	storeFailure atomic.Pointer[error] // while comparisons keep failing
 }
 
 func (s *settings) load(dir string) {
 	loaded := &dcpb.LogSettings{}
 	_ = proto.Unmarshal(store.LoadSettings(dir), loaded) // what is missing comes from the other nodes
-	s.dir = dir
+	s.dir, s.changed = dir, make(chan struct{}, 1)
 	s.current.Store(loaded)
 }
 
@@ -105,6 +110,9 @@ func (s *Service) Set(ctx context.Context, name Setting, value int64) error {
 	change := map[string]*dcpb.LogSettings_Value{string(name): {Value: value, ChangedNs: at}}
 	err := s.adopt(&dcpb.LogSettings{Values: change})
 	s.exchange(dc.WithPrincipal(ctx, dc.System(s.env.Node)), s.others())
+	if s.mayReadCopies() {
+		_ = s.syncStored(ctx, storeTimeout) // keepStored tries again
+	}
 	return err
 }
 
@@ -114,6 +122,7 @@ func (s *Service) adopt(other *dcpb.LogSettings) error {
 		s.limiter.forget()
 		s.applyRetention()
 		s.copier.Wake()
+		chans.Wake(s.settings.changed)
 	}
 	return err
 }

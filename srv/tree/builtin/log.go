@@ -30,5 +30,8 @@ func (b *set) logTree() tree.Tree {
 	}}
 }
 
+// KeepAllLogLines prepares the directory of a node that is restored from a backup without the log's settings.
+func KeepAllLogLines(nodeDir string) error { return service.KeepAllLines(nodeDir) }
+
 // auditFile is /dc/auth/audit. It can be listed before the log tree is open.
 func (b *set) auditFile() synth.Node { return logfs.Audit(b.audit) }
