@@ -24,6 +24,7 @@ import (
 	"missingos/tests/internal/evidence"
 	"missingos/tests/internal/images"
 	"missingos/tests/internal/localcluster"
+	"missingos/tests/internal/nodefiles"
 )
 
 const (
@@ -185,6 +186,7 @@ func (p place) newCluster(t *testing.T, scale binaries.Scale, expected time.Dura
 	begin := time.Now()
 	evidence.Watch(t, filepath.Dir(c.Dir))
 	t.Cleanup(func() {
+		nodefiles.Check(t, c.Dir+"*/*")
 		if err := c.down(func() { evidence.Keep(t) }); err != nil {
 			t.Error(err)
 		}
