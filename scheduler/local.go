@@ -69,6 +69,18 @@ func (c *Cell) pins(v *Version, task uint32) (pins []*work.LocalVolume) {
 	return pins
 }
 
+// heldBack finds a local volume of a task that must not be created yet.
+func (c *Cell) heldBack(v *Version, task uint32) (_ work.LocalKey, held bool) {
+	if c.locals[work.RecoveryHold] != nil {
+		for _, key := range v.LocalKeys(task) {
+			if c.locals[key] == nil {
+				return key, true
+			}
+		}
+	}
+	return work.LocalKey{}, false
+}
+
 func (c *Cell) pinned(j *Job, t *work.Task) bool {
 	return len(c.pins(j.Versions[t.Version], t.Index)) > 0
 }
@@ -111,6 +123,12 @@ func (r *round) keepsPinned(d *demand, t *work.Task) bool {
 // explainPinned returns a line for each task of an ask that has pins, and takes those tasks out of it.
 func (r *round) explainPinned(a *ask) (lines []string) {
 	a.tasks = slices.DeleteFunc(a.tasks, func(task uint32) bool {
+		if key, held := r.heldBack(a.Version, task); held {
+			if len(lines) < maxWhyLines {
+				lines = append(lines, fmt.Sprintf("task %d: %s", task, key.HeldBack()))
+			}
+			return true
+		}
 		pins := r.pins(a.Version, task)
 		if len(pins) > 0 && len(lines) < maxWhyLines {
 			lines = append(lines, fmt.Sprintf("task %d: its local volume %s is on %s, %s", task,

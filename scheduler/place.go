@@ -205,6 +205,9 @@ func (r *round) reserve(a *ask, n *Node) {
 
 // find gives a node that has room for a task, or will have when tasks there have ended; nil if there is none.
 func (r *round) find(a *ask, index uint32) *Node {
+	if _, held := r.heldBack(a.Version, index); held {
+		return nil
+	}
 	if a.HasDisk() {
 		return r.findWithDisks(a, index)
 	}

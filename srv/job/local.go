@@ -44,6 +44,9 @@ func (t *term) openLocal(ctx context.Context, node uint64, r *dcpb.JobsOpenVolum
 			if was.GetByRoot() && !version.Record.AnyLocal {
 				return dc.Errorf(dc.Denied, "", "", "local volume %s: %s", was.Label(key.UID), onlyRoot)
 			}
+			if was == nil && cell.Local(work.RecoveryHold) != nil { // the task was placed before the recovery
+				return dc.Errorf(dc.Busy, "", "", "%s", key.HeldBack())
+			}
 			if was == nil && countLocals(n, key.UID)+len(wanted) >= dc.MaxLocalVolumes {
 				return dc.Errorf(dc.NoSpace, "", "", "user %d has %d local volumes on this node (MaxLocalVolumes); "+
 					"remove some with dcctl volume rm", key.UID, dc.MaxLocalVolumes)

@@ -56,9 +56,13 @@ func (p *Plan) edit(ctx context.Context) error {
 			p.change(g, func(tx storage.Tx) { lock.Recover(tx, floor) })
 		case dc.KindJobs:
 			g.holds = []string{"/dc/jobs"}
+			if err := p.askWorkers(ctx); err != nil {
+				return err
+			}
 			p.change(g, func(tx storage.Tx) {
 				job.Recover(tx, floor)
 				p.recordVolumes(tx)
+				p.recordDoubtfulVolumes(tx, floor)
 			})
 		case dc.KindTopic:
 			g.holds = heldBy(g, topics)

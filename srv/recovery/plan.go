@@ -40,6 +40,9 @@ type Plan struct {
 	groups  []*group // by id, so meta is first
 	record  *recoverypb.Record
 	meta    *recoverypb.MetaChange // nil if meta is safe
+
+	// workers has the answers about local volumes. They are asked only if the jobs group is forced.
+	workers map[dc.NodeID]*recoverypb.SurveyReply
 }
 
 // ErrRecovered is returned by Prepare on a node whose last recovery has left nothing to do.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 )
 
 // Report.Print shows this many lines of each list.
@@ -37,8 +38,16 @@ type Report struct {
 	Volumes []string `json:"volumes,omitempty"`
 	// OldVolumes are directories that get no record, because a later local volume has their name.
 	OldVolumes []string `json:"old_volumes,omitempty"`
-	// UnaskedWorkers may have local volumes whose records are lost.
+	// WorkersVolumes are recorded because a worker says that it has them.
+	WorkersVolumes []string `json:"workers_volumes,omitempty"`
+	// DisputedVolumes are directories on workers that get no record, because one of that name is on another node.
+	DisputedVolumes []string `json:"disputed_volumes,omitempty"`
+	// UnownedVolumes are directories that may also belong to a lost job of root.
+	UnownedVolumes []string `json:"unowned_volumes,omitempty"`
+	// UnaskedWorkers and UnaskedMembers may have local volumes whose records are lost. If there are any, no local volume
+	// is created until an administrator allows it.
 	UnaskedWorkers []string `json:"unasked_workers,omitempty"`
+	UnaskedMembers []string `json:"unasked_members,omitempty"`
 }
 
 // A Node is a survivor or a lost node.
@@ -119,14 +128,29 @@ func (r *Report) Print(out io.Writer) error {
 	})
 	section(w, "Local volumes whose records are made again", r.Volumes, shownPaths, printable)
 	section(w, "Directories of local volumes that were replaced, to delete by hand", r.OldVolumes, shownPaths, printable)
-	section(w, "Workers whose newest local volumes may lose their records, so that their tasks get empty ones",
-		r.UnaskedWorkers, shownPaths, printable)
+	r.printDoubtfulVolumes(w)
 	r.printAuth(w)
 	filesLost := func(g Group) bool { return g.Outcome == Lost && strings.HasPrefix(g.Name, dc.KindData+"/") }
 	if len(r.Files) == 0 && !slices.ContainsFunc(groups, filesLost) {
 		fmt.Fprintln(w, "\nNo file loses blocks.")
 	}
 	return w.Flush()
+}
+
+func (r *Report) printDoubtfulVolumes(w io.Writer) {
+	section(w, "Local volumes that are recorded on a worker's word; if you do not trust it, name it with --lost",
+		r.WorkersVolumes, shownPaths, printable)
+	section(w, "Directories on workers that get no record, because another node has a local volume of that name",
+		r.DisputedVolumes, shownPaths, printable)
+	section(w, "Local volumes that may be root's; a job of root with that name fails until you move or remove them",
+		r.UnownedVolumes, shownPaths, printable)
+	unasked := slices.Concat(r.UnaskedWorkers, r.UnaskedMembers)
+	section(w, "Nodes that have not listed their local volumes, and may have some without a record",
+		unasked, shownPaths, printable)
+	if len(unasked) > 0 {
+		fmt.Fprintf(w, "Start them before you recover, if you can. Otherwise no local volume is created until you run: "+
+			"dcctl volume rm %s/0/%s\n", work.RecoveryHold.Job, work.RecoveryHold.Name)
+	}
 }
 
 func (r *Report) printAuth(w io.Writer) {

@@ -156,8 +156,8 @@ func (p *Plan) shutOut(n dc.NodeID) bool {
 	return false
 }
 
-// keepsWorker tells whether a node is a worker that stays in the cluster. Workers hold nothing and are not believed, so
-// they are not asked. One is lost only if the operator says so.
+// keepsWorker tells whether a node is a worker that stays in the cluster. Workers hold no replica or block, so they
+// are no survivors. One is lost only if the operator says so.
 func (p *Plan) keepsWorker(rec *dcpb.MetaMapNode) bool {
 	return rec.Worker && !rec.Removed && !p.shutOut(dc.NodeID(rec.Id)) && !p.namedLost(rec)
 }

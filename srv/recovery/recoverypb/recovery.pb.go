@@ -9,13 +9,14 @@
 package recoverypb
 
 import (
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
+
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	work "missingos/srv/dc/work"
 	dcpb "missingos/srv/dcpb"
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
 )
 
 const (
@@ -309,6 +310,7 @@ func (x *Replica) GetDamage() string {
 type SurveyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *dcpb.Header           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	OnlyVolumes   bool                   `protobuf:"varint,2,opt,name=only_volumes,json=onlyVolumes,proto3" json:"only_volumes,omitempty"` // the rest of the reply may be left out; since 0.16.0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -348,6 +350,13 @@ func (x *SurveyRequest) GetHeader() *dcpb.Header {
 		return x.Header
 	}
 	return nil
+}
+
+func (x *SurveyRequest) GetOnlyVolumes() bool {
+	if x != nil {
+		return x.OnlyVolumes
+	}
+	return false
 }
 
 type SurveyReply struct {
@@ -985,9 +994,10 @@ const file_recovery_proto_rawDesc = "" +
 	"\bclock_ms\x18\b \x01(\x03R\aclockMs\x12\x16\n" +
 	"\x06leader\x18\t \x01(\x04R\x06leader\x12\x16\n" +
 	"\x06damage\x18\n" +
-	" \x01(\tR\x06damage\"6\n" +
+	" \x01(\tR\x06damage\"Y\n" +
 	"\rSurveyRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xb7\x02\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12!\n" +
+	"\fonly_volumes\x18\x02 \x01(\bR\vonlyVolumes\"\xb7\x02\n" +
 	"\vSurveyReply\x12 \n" +
 	"\x03map\x18\x01 \x01(\v2\x0e.dc.v1.MetaMapR\x03map\x123\n" +
 	"\breplicas\x18\x02 \x03(\v2\x17.dc.recovery.v1.ReplicaR\breplicas\x12.\n" +
@@ -1053,28 +1063,31 @@ func file_recovery_proto_rawDescGZIP() []byte {
 	return file_recovery_proto_rawDescData
 }
 
-var file_recovery_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
-var file_recovery_proto_goTypes = []any{
-	(*Record)(nil),              // 0: dc.recovery.v1.Record
-	(*Position)(nil),            // 1: dc.recovery.v1.Position
-	(*Voter)(nil),               // 2: dc.recovery.v1.Voter
-	(*Replica)(nil),             // 3: dc.recovery.v1.Replica
-	(*SurveyRequest)(nil),       // 4: dc.recovery.v1.SurveyRequest
-	(*SurveyReply)(nil),         // 5: dc.recovery.v1.SurveyReply
-	(*Row)(nil),                 // 6: dc.recovery.v1.Row
-	(*ReadRequest)(nil),         // 7: dc.recovery.v1.ReadRequest
-	(*ReadReply)(nil),           // 8: dc.recovery.v1.ReadReply
-	(*ShutOutRequest)(nil),      // 9: dc.recovery.v1.ShutOutRequest
-	(*ShutOutReply)(nil),        // 10: dc.recovery.v1.ShutOutReply
-	(*ForceRequest)(nil),        // 11: dc.recovery.v1.ForceRequest
-	(*MetaChange)(nil),          // 12: dc.recovery.v1.MetaChange
-	(*ForceReply)(nil),          // 13: dc.recovery.v1.ForceReply
-	(*dcpb.Header)(nil),         // 14: dc.v1.Header
-	(*dcpb.MetaMap)(nil),        // 15: dc.v1.MetaMap
-	(*dcpb.AuthRules)(nil),      // 16: dc.v1.AuthRules
-	(*work.LocalVolume)(nil),    // 17: dc.work.v1.LocalVolume
-	(*dcpb.MetaDescriptor)(nil), // 18: dc.v1.MetaDescriptor
-}
+var (
+	file_recovery_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+	file_recovery_proto_goTypes  = []any{
+		(*Record)(nil),              // 0: dc.recovery.v1.Record
+		(*Position)(nil),            // 1: dc.recovery.v1.Position
+		(*Voter)(nil),               // 2: dc.recovery.v1.Voter
+		(*Replica)(nil),             // 3: dc.recovery.v1.Replica
+		(*SurveyRequest)(nil),       // 4: dc.recovery.v1.SurveyRequest
+		(*SurveyReply)(nil),         // 5: dc.recovery.v1.SurveyReply
+		(*Row)(nil),                 // 6: dc.recovery.v1.Row
+		(*ReadRequest)(nil),         // 7: dc.recovery.v1.ReadRequest
+		(*ReadReply)(nil),           // 8: dc.recovery.v1.ReadReply
+		(*ShutOutRequest)(nil),      // 9: dc.recovery.v1.ShutOutRequest
+		(*ShutOutReply)(nil),        // 10: dc.recovery.v1.ShutOutReply
+		(*ForceRequest)(nil),        // 11: dc.recovery.v1.ForceRequest
+		(*MetaChange)(nil),          // 12: dc.recovery.v1.MetaChange
+		(*ForceReply)(nil),          // 13: dc.recovery.v1.ForceReply
+		(*dcpb.Header)(nil),         // 14: dc.v1.Header
+		(*dcpb.MetaMap)(nil),        // 15: dc.v1.MetaMap
+		(*dcpb.AuthRules)(nil),      // 16: dc.v1.AuthRules
+		(*work.LocalVolume)(nil),    // 17: dc.work.v1.LocalVolume
+		(*dcpb.MetaDescriptor)(nil), // 18: dc.v1.MetaDescriptor
+	}
+)
+
 var file_recovery_proto_depIdxs = []int32{
 	2,  // 0: dc.recovery.v1.Replica.id:type_name -> dc.recovery.v1.Voter
 	1,  // 1: dc.recovery.v1.Replica.last:type_name -> dc.recovery.v1.Position

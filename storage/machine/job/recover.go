@@ -19,6 +19,11 @@ func Recover(tx storage.Tx, floor uint64) {
 	s.write()
 }
 
+// RecordedVolume returns the record of a local volume, or nil.
+func RecordedVolume(r storage.Reader, like *work.LocalVolume) *work.LocalVolume {
+	return load[work.LocalVolume](r, localKey(like))
+}
+
 // RecoverVolumes records the local volumes that were found on the nodes' disks, and that such a state does not know.
 // found has the highest id first. Of several with one name the latest counts, and no directory is ordered deleted.
 func RecoverVolumes(tx storage.Tx, found []*work.LocalVolume) (recorded, replaced []*work.LocalVolume) {

@@ -11,6 +11,7 @@ import (
 	"missingos/srv/dcpb"
 	"missingos/srv/recovery/recoverypb"
 	"missingos/srv/rpc"
+	"missingos/srv/tree/builtin"
 )
 
 // Serve has s answer `dcd recover` on another node. reopen opens a replica that Force has closed.
@@ -32,6 +33,11 @@ func authorize(h *dcpb.Header) error {
 func (r server) Survey(ctx context.Context, req *recoverypb.SurveyRequest) (*recoverypb.SurveyReply, error) {
 	if err := authorize(req.Header); err != nil {
 		return nil, err
+	}
+	if req.OnlyVolumes { // the maps of thousands of workers would take gigabytes
+		labelled, unlabelled, err := builtin.StoredVolumes(r.s.cfg.Dir)
+		reply := &recoverypb.SurveyReply{Volumes: labelled, UnlabelledVolumes: unlabelled}
+		return reply, dc.Wrap(err, "list local volumes", r.s.cfg.Dir)
 	}
 	return r.s.Survey(ctx)
 }
