@@ -42,7 +42,7 @@ type shownRun struct {
 }
 
 func (e *Env) printSchedule(ctx context.Context, cc *grpc.ClientConn, status *cutpb.ScheduleStatus) (err error) {
-	var shown shownSchedule
+	shown := shownSchedule{Problems: status.Problems}
 	if s := status.Schedule; s != nil {
 		shown = shownSchedule{
 			On: true, Destination: s.Destination, EverySeconds: s.EverySeconds, At: s.At, Keep: s.Keep, Rate: s.Rate,
@@ -92,11 +92,15 @@ func (e *Env) describeRun(ctx context.Context, job string, run *cutpb.ScheduledR
 }
 
 func (s shownSchedule) text() string {
-	if !s.On {
-		return "no backups are scheduled\n"
-	}
 	var b strings.Builder
 	line := func(name, value string) { fmt.Fprintf(&b, "%-12s %s\n", name, value) }
+	if !s.On {
+		b.WriteString("no backups are scheduled\n")
+		for _, p := range s.Problems {
+			line("problem", p)
+		}
+		return b.String()
+	}
 	every, keep, encrypted := units.FormatDuration(time.Duration(s.EverySeconds)*time.Second), "all", "no"
 	if s.At != "" {
 		every += " at " + s.At + " UTC"

@@ -1,7 +1,12 @@
 package job
 
 import (
+	"cmp"
 	"context"
+	"math"
+	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
@@ -19,6 +24,9 @@ func (t *term) expectBackups(ctx context.Context, name string) error {
 	if name != backupjob.Name || t.cfg.Formats.Check(dc.Format015) != nil {
 		return nil
 	}
+	if _, err := t.recordBackupAlerts(ctx, name); err != nil {
+		return err
+	}
 	unrecorded := false
 	err := t.replica.View(ctx, func(rd storage.Reader) error {
 		unrecorded = backupjob.Kept(rd) != nil && !job.Settings(rd).GetExpectsBackups()
@@ -30,6 +38,49 @@ func (t *term) expectBackups(ctx context.Context, name string) error {
 	c := &command.JobsCommand{Op: &command.JobsCommand_Configure{Configure: &work.Settings{ExpectsBackups: new(true)}}}
 	_, err = t.do(replica.Freeing(dc.WithPrincipal(ctx, dc.System(0))), t.replica.NewID(), c)
 	return err
+}
+
+// checkBackupsEvery is less than the time by which a backup may be late, so the leader learns of each deadline before it.
+const checkBackupsEvery = 20 * time.Second
+
+// watchBackups records the alerts of the schedule that time or a failed run raises.
+func (t *term) watchBackups(ctx context.Context) {
+	for ctx.Err() == nil {
+		wait := checkBackupsEvery
+		once, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+		if nextMs, err := t.recordBackupAlerts(once, backupjob.Name); err == nil { // else the next round does it
+			wait = time.Duration(min(wait.Milliseconds(), max(1, nextMs-t.replica.Clock()))) * time.Millisecond
+		}
+		cancel()
+		t.await(ctx, nil, wait)
+	}
+}
+
+// recordBackupAlerts also comes before each command about the job with a name, which may end the cause of an alert. It
+// returns when the next alert is due.
+func (t *term) recordBackupAlerts(ctx context.Context, name string) (nextMs int64, err error) {
+	if name != backupjob.Name || t.cfg.Formats.Check(dc.Format016) != nil {
+		return math.MaxInt64, nil
+	}
+	select { // two callers could otherwise record their findings in the wrong order
+	case t.recording <- struct{}{}:
+		defer func() { <-t.recording }()
+	case <-ctx.Done():
+		return 0, dc.Errorf(dc.Unavailable, "job", name, "%w", ctx.Err())
+	}
+	var recorded, raised *work.BackupAlerts
+	err = t.replica.Local(func(rd storage.Reader) error {
+		recorded = cmp.Or(job.Settings(rd).BackupAlerts, &work.BackupAlerts{})
+		raised, nextMs = backupjob.Raised(rd, t.cfg.Cluster, t.replica.Clock())
+		return nil
+	})
+	if err != nil || proto.Equal(recorded, raised) {
+		return nextMs, err
+	}
+	change := &work.Settings{BackupAlerts: raised}
+	c := &command.JobsCommand{Term: t.number, Op: &command.JobsCommand_Configure{Configure: change}}
+	_, err = t.do(replica.Freeing(dc.WithPrincipal(ctx, dc.System(0))), t.replica.NewID(), c)
+	return nextMs, err
 }
 
 // nameOf returns "" for a job that is gone.

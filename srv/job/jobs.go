@@ -267,6 +267,8 @@ func (s *Service) Control(ctx context.Context, r *dcpb.JobsControlRequest) (*dcp
 	}
 	if err == nil && r.Control.Verb == work.Control_FORGET {
 		err = t.expectBackups(ctx, t.nameOf(r.Control.Job))
+	} else if err == nil {
+		_, err = t.recordBackupAlerts(ctx, t.nameOf(r.Control.Job))
 	}
 	if err != nil {
 		return nil, err
@@ -291,6 +293,9 @@ func (s *Service) Configure(ctx context.Context, r *dcpb.JobsConfigureRequest) (
 	t, p, err := s.admit("job.configure", r.Header)
 	if err == nil {
 		err = s.cfg.admitConfigure(p, r.Change != nil)
+	}
+	if err == nil && r.Change.GetBackupAlerts() != nil {
+		err = dc.Errorf(dc.Invalid, "job.configure", "", "only a backup ends the alerts of backups")
 	}
 	if err == nil && r.Change != nil && cmp.Or(r.Change.ExpectsBackups, r.Change.Home, r.Change.WorkersOnly) != nil {
 		err = s.cfg.Formats.Check(dc.Format015)

@@ -35,6 +35,7 @@ type term struct {
 	changed, litter chan struct{} // hold a token when there may be something to plan, to purge
 	reports         chan report
 	claiming        chan struct{} // holds a token from the check of a spec's routes until it is proposed
+	recording       chan struct{} // holds a token while the alerts of backups are compared and recorded
 	newScratch      chan struct{} // holds a token when scratches has grown
 
 	inbox struct {
@@ -64,7 +65,7 @@ func newTerm(cfg *Config, r replica.Replica) *term {
 	t := &term{
 		cfg: cfg, replica: r, changed: make(chan struct{}, 1), litter: make(chan struct{}, 1), reports: make(chan report),
 		broker: broker.New(), leases: map[uint64]*lease{}, jobNews: news{}, nodeNews: news{},
-		claiming:   make(chan struct{}, 1),
+		claiming: make(chan struct{}, 1), recording: make(chan struct{}, 1),
 		newScratch: make(chan struct{}, 1), scratches: map[uint64]scratch{}, unjudged: map[uint64]struct{}{},
 		volumeWaits: map[uint64]volumeWait{},
 	}
@@ -93,6 +94,7 @@ func (t *term) run(ctx context.Context) error {
 	wg.Go(func() { t.followRules(ctx) })
 	wg.Go(func() { t.sweepVolumes(ctx) })
 	wg.Go(func() { t.watchSources(ctx) })
+	wg.Go(func() { t.watchBackups(ctx) })
 	wg.Wait()
 	return context.Cause(ctx)
 }

@@ -30,19 +30,28 @@ const (
 // changes. All users can read alerts, so they do not name the destination.
 func Problems(r storage.Reader) (_ []job.Problem, scheduled bool) {
 	j, s := read(r)
-	if s == nil && job.Settings(r).GetExpectsBackups() {
-		return []job.Problem{{Name: Missed, Detail: jobIsGone, UntilMs: math.MaxInt64}}, false
-	} else if s == nil {
+	causes := causesOf(r, j, s)
+	if causes == nil {
 		return nil, false
 	}
-	return s.problems(j, job.Runs(r, Name)), true
+	return withRaised(causes, stillRaised(r)), s != nil
 }
 
-// Kept returns the ids of the schedule's job and its latest run. If they expired as other ended jobs do, their alerts
-// would end although no backup has been made.
+// causesOf is nil only if no backups are expected.
+func causesOf(r storage.Reader, j *work.Job, s *schedule) []job.Problem {
+	if s != nil {
+		return s.problems(j, job.Runs(r, Name))
+	} else if job.Settings(r).GetExpectsBackups() {
+		return []job.Problem{{Name: Missed, Detail: jobIsGone, UntilMs: math.MaxInt64}}
+	}
+	return nil
+}
+
+// Kept returns the ids of the schedule's job, its latest run and its latest success. If they expired as other ended
+// jobs do, alerts would end although no backup has been made, or return although one has.
 func Kept(r storage.Reader) []uint64 {
 	if j, s := read(r); s != nil {
-		return []uint64{j.Id, j.Child}
+		return []uint64{j.Id, j.Child, lastSuccess(r).GetId()}
 	}
 	return nil
 }

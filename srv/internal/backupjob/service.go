@@ -187,8 +187,17 @@ func (s *Service) removeJob(ctx context.Context) error {
 // Show implements cutpb.SchedulesServer.
 func (s *Service) Show(ctx context.Context, _ *cutpb.ScheduleRequest) (*cutpb.ScheduleStatus, error) {
 	j, found, err := s.find(ctx)
-	if err != nil || found == nil {
-		return &cutpb.ScheduleStatus{}, err
+	if err != nil {
+		return nil, err
+	}
+	settings, err := s.jobs.Configure(ctx, nil)
+	switch {
+	case err != nil:
+		return nil, err
+	case found == nil && settings.GetExpectsBackups():
+		return &cutpb.ScheduleStatus{Problems: []string{jobIsGone}}, nil
+	case found == nil:
+		return &cutpb.ScheduleStatus{}, nil
 	}
 	runs, err := s.jobs.Runs(ctx, Name)
 	if err != nil {
@@ -202,12 +211,26 @@ func (s *Service) Show(ctx context.Context, _ *cutpb.ScheduleRequest) (*cutpb.Sc
 	if j.Phase == work.Job_RUNNING {
 		status.NextMs = found.nextMs(j)
 	}
-	for _, p := range found.problems(j, runs) {
+	if found.Cluster != s.env.Cluster {
+		status.NextMs, status.Problems = 0, []string{ofOldCluster(found)}
+	}
+	var success *work.Job
+	for _, run := range runs {
+		if run.Id > j.Id && run.Phase == work.Job_SUCCEEDED {
+			success = run
+		}
+	}
+	for _, p := range withRaised(found.problems(j, runs), unanswered(settings.BackupAlerts, success)) {
 		if p.Holds(s.env.Now().UnixMilli()) {
 			status.Problems = append(status.Problems, p.Detail)
 		}
 	}
 	return status, nil
+}
+
+func ofOldCluster(s *schedule) string {
+	return "the schedule is that of cluster " + s.Cluster + ", from which this one was restored; " +
+		"run `dcctl backup schedule` with a new destination, or with --off"
 }
 
 func describe(run *work.Job) *cutpb.ScheduledRun {
@@ -232,8 +255,7 @@ func (s *Service) Begin(ctx context.Context, _ *cutpb.ScheduleRequest) (*cutpb.B
 	case found == nil:
 		return nil, dc.Errorf(dc.NotFound, "", "", "no backups are scheduled")
 	case found.Cluster != s.env.Cluster:
-		return nil, dc.Errorf(dc.Conflict, "", "", "the schedule is that of cluster %s, from which this one was "+
-			"restored; run `dcctl backup schedule` with a new destination, or with --off", found.Cluster)
+		return nil, dc.Errorf(dc.Conflict, "", "", "%s", ofOldCluster(found))
 	}
 	reply := &cutpb.BeginReply{Schedule: found.Schedule, Secrets: &cutpb.ScheduleSecrets{}}
 	if len(found.Sealed) == 0 {
