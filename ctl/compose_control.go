@@ -165,8 +165,10 @@ func composeStop(ctx context.Context, c composeCall) error {
 
 func (c composeCall) stopService(ctx context.Context, p *composeProject, service string) error {
 	j, err := p.job(service)
-	if err != nil || j == nil || j.ended() {
+	if err != nil || j == nil {
 		return err
+	} else if j.ended() {
+		return p.stopJob(ctx, j)
 	}
 	c.showLine("stopping " + service)
 	defer c.showLine("")

@@ -21,6 +21,7 @@ import (
 
 	"missingos/scheduler/driver/image"
 	"missingos/srv/dc"
+	"missingos/srv/dc/ownname"
 	"missingos/srv/dc/sshwire"
 )
 
@@ -305,14 +306,32 @@ func (c *Changes) addSecret(s secret) error {
 // SecretFile returns the path of a secret on this machine.
 func (s *Store) SecretFile(name string) string { return filepath.Join(s.mount, "auth/secrets", name) }
 
-// CreateSecrets writes the secrets that the cluster lacks, so that it can check the specs. No task has them yet.
+// CreateSecrets writes the secrets that the cluster lacks or that have no value, as after a restore, so that it can
+// check the specs. No task has them yet.
 func (c *Changes) CreateSecrets() error {
+	valueless := map[string]bool{}
+	if len(c.secrets) > 0 {
+		valueless = c.store.valuelessSecrets()
+	}
 	return c.writeSecrets(func(name string) bool {
 		info, err := os.Stat(c.store.SecretFile(name))
+		lacks := err != nil || valueless[name] || valueless[ownname.Of(name, uint32(c.store.uid))]
 		// Over SSH, writing another user's secret makes one of the caller's, unless the policy shares it.
-		return err != nil || os.Getenv(sshwire.SessionVariable) != "" &&
+		return lacks || os.Getenv(sshwire.SessionVariable) != "" &&
 			int(info.Sys().(*syscall.Stat_t).Uid) != c.store.uid
 	})
+}
+
+// valuelessSecrets finds none if it cannot read their list. The check of the specs then names them.
+func (s *Store) valuelessSecrets() map[string]bool {
+	text, _ := os.ReadFile(s.SecretFile(".dc/status"))
+	names := map[string]bool{}
+	for line := range strings.Lines(string(text)) {
+		if words := strings.Fields(line); len(words) >= 4 && (words[3] == "lost" || words[3] == "empty") {
+			names[words[0]] = true
+		}
+	}
+	return names
 }
 
 // Apply writes the secrets and copies the files. It calls progress before each file. It gives [Refusals] if a volume
