@@ -16,6 +16,7 @@ import (
 	"missingos/ctl/internal/compose"
 	"missingos/srv/dc/ownname"
 	"missingos/srv/dc/retry"
+	"missingos/srv/s3state"
 )
 
 // This file resumes jobs in order (docs/design/jobs.md#resuming-after-a-restore).
@@ -271,10 +272,23 @@ func (r *resumption) resume(ctx context.Context, j *restoredJob) error {
 			break
 		}
 	}
-	if err := ctx.Err(); err != nil {
+	if err := cmp.Or(ctx.Err(), r.prepareS3(j)); err != nil {
 		return err
 	}
 	return tellJob(j.dir, "resume")
+}
+
+// prepareS3 gives the S3 endpoint a new certificate authority if the backup lacks the key of the old one.
+func (r *resumption) prepareS3(j *restoredJob) error {
+	if j.name != "s3" || j.kind != "system" || os.Geteuid() != 0 {
+		return nil
+	}
+	state := s3state.State{Mount: filepath.Dir(r.dir)}
+	if _, err := state.ServerCertificate([]string{"localhost"}); !errors.Is(err, s3state.ErrLost) {
+		return nil // the job's own log tells of any other trouble
+	}
+	j.detail = "the backup lacks its keys: clients need the new `dcctl s3 ca`, and a new `dcctl s3 key USER`"
+	return state.CreateAuthority()
 }
 
 // isMet tells whether the job that has the need may start, or else whether waiting is of no use.
