@@ -72,7 +72,8 @@ func (t task) look(ctx context.Context, l *work.Look) (*work.Sight, error) {
 }
 
 func (t task) lookAt(ctx context.Context, now *work.Task, l *work.Look) (*work.Sight, error) {
-	if now.Attempt == 0 {
+	// Output that was never copied from a node that is gone stays an error, so that nobody takes it for empty.
+	if now.Attempt == 0 || now.NodeGone && l.At != work.Look_STDOUT && l.At != work.Look_STDERR {
 		return nil, nil
 	}
 	l.Attempt = t.attempt(now)

@@ -182,6 +182,10 @@ func (s *Service) Tasks(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsTasks
 		list.Tasks = job.Tasks(rd, j, uint32(q.From), page(q))
 		for _, t := range list.Tasks {
 			name(rd, list.Nodes, t.Node)
+			t.NodeGone = t.Node != 0 && !t.Active() && s.cfg.isRemoved(t.Node)
+			if t.NodeGone && t.Sealed == nil && t.Exit < 0 && s.cfg.Former(dc.NodeID(t.Node)) {
+				t.Sealed = &work.Sealed{} // it was lost before the backup, and reads as those that the restore has ended
+			}
 		}
 		s.cfg.hideOutput(rpc.Principal(q.Header), j, list.Tasks)
 	})

@@ -2361,6 +2361,7 @@ type Task struct {
 	TimedOut       bool                   `protobuf:"varint,23,opt,name=timed_out,json=timedOut,proto3" json:"timed_out,omitempty"`                     // this attempt was ended by its time limit
 	Consumed       *Consumed              `protobuf:"bytes,24,opt,name=consumed,proto3" json:"consumed,omitempty"`                                      // by this attempt, once it has ended
 	Gpus           []uint32               `protobuf:"varint,25,rep,packed,name=gpus,proto3" json:"gpus,omitempty"`                                      // their numbers on its node, while it runs; behind the gate of 0.15
+	NodeGone       bool                   `protobuf:"varint,30,opt,name=node_gone,json=nodeGone,proto3" json:"node_gone,omitempty"`                     // it has ended, and its node has been removed or is a former one; only in replies to queries
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -2568,6 +2569,13 @@ func (x *Task) GetGpus() []uint32 {
 		return x.Gpus
 	}
 	return nil
+}
+
+func (x *Task) GetNodeGone() bool {
+	if x != nil {
+		return x.NodeGone
+	}
+	return false
 }
 
 // Consumed is what the processes of an attempt have used. It is set behind the gate of 0.14.
@@ -5807,7 +5815,7 @@ const file_work_proto_rawDesc = "" +
 	"unreserved\x18< \x01(\bR\n" +
 	"unreserved\x1a\x1c\n" +
 	"\x04Near\x12\x14\n" +
-	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"\xbf\a\n" +
+	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"\xdc\a\n" +
 	"\x04Task\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12,\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x16.dc.work.v1.Task.StateR\x05state\x12\x18\n" +
@@ -5836,7 +5844,8 @@ const file_work_proto_rawDesc = "" +
 	"\rout_of_memory\x18\x16 \x01(\bR\voutOfMemory\x12\x1b\n" +
 	"\ttimed_out\x18\x17 \x01(\bR\btimedOut\x120\n" +
 	"\bconsumed\x18\x18 \x01(\v2\x14.dc.work.v1.ConsumedR\bconsumed\x12\x12\n" +
-	"\x04gpus\x18\x19 \x03(\rR\x04gpus\"U\n" +
+	"\x04gpus\x18\x19 \x03(\rR\x04gpus\x12\x1b\n" +
+	"\tnode_gone\x18\x1e \x01(\bR\bnodeGone\"U\n" +
 	"\x05State\x12\v\n" +
 	"\aPENDING\x10\x00\x12\n" +
 	"\n" +
