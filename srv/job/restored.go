@@ -193,6 +193,13 @@ func (t *term) whyEarly(j *restoredJob) string {
 	if t.cfg.Restoring() {
 		return "the content of files is not restored yet; run `dcctl backup restore-blocks DEST`" + anyway
 	}
+	if rules := t.cfg.Auth.Rules(); rules != nil {
+		subject := j.version.Delegation.OrOwner(j.Owner).Subject
+		if d := rules.DecideUser(subject, dc.VerbExec, pathOf(j.Name, "spec")); !d.Allow {
+			return fmt.Sprintf("its user may not submit it: %s; change that, or run `dcctl job chown %s USER`",
+				d.Why, j.Name) + anyway
+		}
+	}
 	t.lock()
 	defer t.mu.Unlock()
 	if why := t.broker.Cell.Unplaceable(j.Job, j.version); why != "" {

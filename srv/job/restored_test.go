@@ -324,6 +324,66 @@ func TestPausesSchedulesAndUpdatesGoOnAfterARestore(t *testing.T) {
 	})
 }
 
+func TestAMapReduceJobStartsOverAndItsWaiterFollows(t *testing.T) {
+	acrossRestore(t, func(c *cluster) {
+		const spec = `{name: m, type: mapreduce, input: /dc/data/in, output: /dc/data/d/out, map: cat, cpu: 0.1,
+			env: {LIVES: 100s, SAYS: planned 3 splits of 1 files}}`
+		if _, err := c.jobs.Submit(c.as(ownerOfJobs), "", []byte(spec)); err != nil {
+			c.t.Fatal(err)
+		}
+		c.submit("later after=m env=LIVES=1s" + small)
+		time.Sleep(150 * time.Second)
+	}, func(c *restoredCluster) {
+		c.resume("m", "later")
+		c.awaitPhase("later", work.Job_WAITING)
+		time.Sleep(time.Hour)
+		if m, later := c.job("m"), c.job("later"); m.Succeeded != 5 || later.Phase != work.Job_SUCCEEDED {
+			c.t.Errorf("the jobs are %v and %v, want both to have succeeded", m, later)
+		}
+	})
+}
+
+func TestPullsAndJobsOfSlurmGoOnAfterARestore(t *testing.T) {
+	acrossRestore(t, func(c *cluster) {
+		for _, keys := range []string{"sbatch.hold: true", "sbatch.singleton: true"} {
+			if _, err := c.jobs.Submit(c.as(ownerOfJobs), "", sbatchSpec(keys)); err != nil {
+				c.t.Fatal(err)
+			}
+		}
+		c.submit("fresh type=service image=registry.invalid/new" + small)
+		c.submit("updated type=service" + small)
+		c.submit("updated type=service image=registry.invalid/new" + small)
+	}, func(c *restoredCluster) {
+		c.resume("fit-1", "fit-2", "fresh", "updated")
+		time.Sleep(30 * time.Second)
+		if held, next := c.job("fit-1"), c.job("fit-2"); !held.Paused || next.Phase != work.Job_WAITING {
+			c.t.Errorf("the jobs are %v and %v, want one held and the other waiting for it", held, next)
+		}
+		c.awaitWhy("fresh", "has been pulling")
+		c.awaitWhy("updated", "the update was dropped")
+		if j := c.job("updated"); j.Running != 1 {
+			c.t.Errorf("the job does not run its last version: %v", j)
+		}
+		c.mustControl(ownerOfJobs, "fit-1", work.Control_THAW)
+		c.awaitPhase("fit-2", work.Job_SUCCEEDED)
+	})
+}
+
+func TestACronJobThatWasGivenAwayRunsNothingAsItsFormerOwner(t *testing.T) {
+	acrossRestore(t, func(c *cluster) {
+		c.submit(`nightly schedule="@every 24h"` + small)
+		c.mustControl(ownerOfJobs, "nightly", work.Control_START)
+		time.Sleep(time.Second)
+	}, func(c *restoredCluster) {
+		want(c.t, "chown", c.chown(dc.Principal{}, "nightly", "app"), "")
+		c.mustControl(login(appUID), "nightly", work.Control_RESUME)
+		time.Sleep(time.Minute)
+		if p := c.process("nightly/0"); p != nil || c.job("nightly").Phase != work.Job_RUNNING {
+			c.t.Errorf("the job is %v, and a task runs: %t", c.job("nightly"), p != nil)
+		}
+	})
+}
+
 func TestWhatCannotBeResumedSaysWhy(t *testing.T) {
 	acrossRestore(t, func(c *cluster) {
 		c.submit("secret type=service secrets=db" + small)
@@ -347,6 +407,11 @@ func TestWhatCannotBeResumedSaysWhy(t *testing.T) {
 		c.policy(false, "")
 		c.removeUser(1001)
 		c.wantState("orphan", work.Restored_BLOCKED, "dcctl job chown orphan")
+		c.policy(true, "deny user:1000 exec /dc/jobs/plain")
+		if j := c.listed(admin)["plain"]; !strings.Contains(j.GetWhy(), "its user may not submit it") {
+			c.t.Errorf("a job that would be held is listed as %v", j)
+		}
+		c.policy(false, "")
 
 		c.resume("pinned") // its node may yet come
 		c.awaitWhy("pinned", "of 2 nodes, 2 without node")

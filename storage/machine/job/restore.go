@@ -52,7 +52,12 @@ func Restore(e *edit.Editor, floor uint64) (stopped []string) {
 }
 
 func interruptionOf(r storage.Reader, j *work.Job) *work.Interrupted {
-	was := &work.Interrupted{Paused: j.Paused && j.Freeze == nil, Awaits: j.Awaits, Reason: j.Reason}
+	was := &work.Interrupted{Paused: j.Paused && j.Freeze == nil, Reason: j.Reason}
+	for _, d := range j.Awaits {
+		if d.Name != j.Name { // after a chown it waits for its own earlier run, which the restore ends
+			was.Awaits = append(was.Awaits, d)
+		}
+	}
 	if _, deferred := r.Get(key(rowDeferred, j.Id)); deferred {
 		was.Reason = droppedUpdate
 	}

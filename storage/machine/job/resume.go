@@ -110,12 +110,16 @@ func (j *openJob) resume() error {
 		awaits = append(awaits, &work.Dependency{Name: d.Name, On: d.On, Job: other.Id})
 	}
 	if j.Stages != nil && j.Top > 0 { // the results of its tasks went with its scratch files
-		err := j.runAnew()
-		s.byName(j.Name).Paused = was.Paused
-		return err
+		next := s.state.LastJob + 1
+		if err := j.runAnew(); err != nil {
+			return err
+		}
+		s.job(next).Paused = was.Paused
+		return nil
 	}
 	j.revive(was)
-	if run := s.job(j.Child); run != nil && run.Reason == RestoreReason && run.Ended() {
+	// A run with a lower id is that of an earlier job with the name, which may have had another owner.
+	if run := s.job(j.Child); run != nil && run.Id > j.Id && run.Reason == RestoreReason && run.Ended() {
 		run.revive(Interruption(s, run.Job))
 		run.settle()
 	}
