@@ -83,6 +83,7 @@ func (q *selector) fetch(ctx context.Context, sel history.Selection) ([]*history
 			gone = append(gone, n.Name)
 		}
 	}
+	gone = append(gone, q.nodesBeforeRestore(ctx, sel)...)
 	if err := q.readCopies(ctx, gone, sel, set); err != nil {
 		return nil, err
 	}

@@ -55,6 +55,8 @@ type Service struct {
 	engine  *promql.Engine
 	scraper *scraper
 
+	namesAtRestore atomic.Pointer[[]string] // see nodesBeforeRestore
+
 	// Both are nil without Config.RuleStore.
 	alerting *alerting.Service
 	recorded *recorded

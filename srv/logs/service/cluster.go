@@ -236,12 +236,14 @@ func (s *Service) HasNode(ctx context.Context, name string) bool {
 	return ok || s.copiesOf(ctx, name) != nil
 }
 
-// Jobs lists, sorted, the jobs whose lines the caller can read on the nodes that answer.
+// Jobs lists, sorted, the jobs whose lines the caller can read on the nodes that answer, or in the copies of
+// former nodes.
 func (s *Service) Jobs(ctx context.Context) (names []string) {
 	answers, _ := s.gather(ctx, s.members(""), requestOf(dcpb.LogReadRequest_JOBS, logs.Filter{}), firstTimeout)
 	for _, a := range answers {
 		names = append(names, a.Reply.Jobs...)
 	}
+	names = append(names, s.formerJobs(ctx, answers)...)
 	slices.Sort(names)
 	return slices.Compact(names)
 }

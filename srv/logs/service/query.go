@@ -52,6 +52,16 @@ type output struct {
 
 // Begin starts a query for the principal of ctx. The caller must call [Search.Print].
 func (s *Service) Begin(ctx context.Context, q logs.Query) (*Search, error) {
+	search, err := s.beginWithMembers(ctx, q)
+	if err != nil || !s.mayReadCopies() {
+		return search, err
+	}
+	former, unlisted := s.formerSpans(ctx, q.Node, search.spans)
+	search.spans, search.notes = append(former, search.spans...), append(search.notes, unlisted...)
+	return search, nil
+}
+
+func (s *Service) beginWithMembers(ctx context.Context, q logs.Query) (*Search, error) {
 	who, err := s.check(ctx, q.Filter)
 	if err != nil {
 		return nil, err
@@ -73,7 +83,7 @@ func (s *Service) Begin(ctx context.Context, q logs.Query) (*Search, error) {
 
 // Tail is Begin for all lines from now on.
 func (s *Service) Tail(ctx context.Context) (*Search, error) {
-	search, err := s.Begin(ctx, logs.Query{Follow: true})
+	search, err := s.beginWithMembers(ctx, logs.Query{Follow: true})
 	if err != nil {
 		return nil, err
 	}
@@ -200,8 +210,10 @@ func (q *Search) narrowToLast(ctx context.Context) error {
 	}
 	for i := range q.spans {
 		sp := &q.spans[i]
-		if sp.after = sp.upTo; oldest[sp.Name] != 0 {
-			sp.after = oldest[sp.Name] - 1
+		if key := oldest[sp.Name]; key == 0 {
+			sp.after = sp.upTo
+		} else { // a name that a former node has had too has two spans
+			sp.after = min(max(sp.after, key-1), sp.upTo)
 		}
 	}
 	q.notes, q.narrowed = append(q.notes, m.notes...), true

@@ -39,6 +39,8 @@ func (l loopback) Members() []tree.Member {
 
 func (loopback) Member(dc.NodeID) (tree.Member, bool) { return self, true }
 
+func (loopback) Named(name string) (tree.Member, bool) { return self, name == self.Name }
+
 // Status says that /dc/data has no quorum, so nobody looks for copies, unless the rig has it.
 func (l loopback) Status() []tree.ReplicaStatus {
 	if l.r.data != nil {

@@ -10,10 +10,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
-	"missingos/srv/logs"
-	"missingos/srv/logs/store"
 	"missingos/srv/rpc"
-	"missingos/srv/tree"
 )
 
 // This file keeps the lines of nodes that are removed (docs/design/log.md#removed-nodes).
@@ -89,78 +86,4 @@ func (s *Service) copyAll(run *sealing) {
 	case <-ctx.Done():
 		run.err = ctx.Err()
 	}
-}
-
-// formerSpans gives the lines of the nodes that have been removed, for a view of the audit. present are the spans of
-// the members. It looks for copies at first, and again when the members have changed.
-func (v *View) formerSpans(ctx context.Context, members []tree.Member, present []span) (spans []span, notes []note) {
-	s := v.s
-	if !s.isAudit() {
-		return nil, nil
-	}
-	now := membership{len(members), members[len(members)-1].ID}
-	if v.listedWith == now || !s.mayReadCopies() {
-		return nil, nil
-	}
-	v.listedWith = now
-	ctx, cancel := context.WithTimeout(ctx, firstTimeout)
-	defer cancel()
-	names, err := s.archive.Nodes(ctx)
-	former := s.formerNames(names, members, present)
-	spans, failures := make([]span, len(former)), make([]error, len(former))
-	inParallel(len(former), func(i int) { spans[i], failures[i] = s.spanBefore(ctx, former[i]) })
-	if err = cmp.Or(err, cmp.Or(failures...)); err != nil {
-		notes = []note{{Text: oneLine("the lines of removed nodes may be missing: " + err.Error())}}
-	}
-	return spans, notes
-}
-
-// A membership differs after any node has joined or left, since ids only grow.
-type membership struct {
-	count  int
-	newest dc.NodeID
-}
-
-// formerNames selects the names that removed nodes have had. Each has the id of the member that has it now, or none.
-// It leaves out a member that does not answer, all of whose copies are shown anyway.
-func (s *Service) formerNames(names []string, members []tree.Member, present []span) (former []tree.Member) {
-	removed := map[string]bool{}
-	for id := range members[len(members)-1].ID {
-		if m, _ := s.env.Directory.Member(id); m.Removed {
-			removed[m.Name] = true
-		}
-	}
-	for _, sp := range present {
-		if removed[sp.Name] && sp.copies == nil {
-			former = append(former, sp.Member)
-		}
-	}
-	taken := map[string]bool{}
-	for _, m := range members {
-		taken[m.Name] = true
-	}
-	for _, name := range names {
-		if !taken[name] {
-			former = append(former, tree.Member{Name: name})
-		}
-	}
-	return former
-}
-
-// spanBefore gives the copies under a name, up to the first line that its member has itself. With an error, it
-// may give a part of them.
-func (s *Service) spanBefore(ctx context.Context, m tree.Member) (span, error) {
-	copies, unread := store.Copies(ctx, s.archive, m.Name, store.Floor(s.retention(), s.store.Now()))
-	sp := span{source{tree.Member{Name: m.Name}, copies}, copies.Floor, copies.Last}
-	if m.ID == 0 {
-		return sp, unread
-	}
-	page, err := s.ask(ctx, source{Member: m}, requestOf(dcpb.LogReadRequest_LINES, logs.Filter{}))
-	if err != nil {
-		return span{}, err
-	}
-	if first := store.NewDecoder(page.Lines); first.Next() {
-		sp.upTo = min(sp.upTo, first.Key-1)
-	}
-	return sp, unread
 }

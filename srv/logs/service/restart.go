@@ -63,15 +63,17 @@ type SavedSearch struct {
 // Save may be called when [Search.Print] has returned.
 func (q *Search) Save() SavedSearch {
 	spans := slices.Clone(q.spans)
+	last := map[string]int{}
+	for i, sp := range spans { // a name that a former node has had too has two spans
+		last[sp.Name], spans[i].after = i, max(sp.after, min(q.passed[sp.Name], sp.upTo))
+	}
 	for _, node := range slices.Sorted(maps.Keys(q.passed)) {
-		i := slices.IndexFunc(spans, func(sp span) bool { return sp.Name == node })
-		if i < 0 { // the node has no span, since it was silent when the search began
+		i, ok := last[node]
+		if !ok { // the node has no span, since it was silent when the search began
 			i, spans = len(spans), append(spans, span{source: source{Member: q.s.members(node)[0]}})
 		}
 		if sp := &spans[i]; q.passed[node] > sp.upTo {
 			sp.after, sp.upTo, sp.copies = q.passed[node], q.passed[node], nil
-		} else {
-			sp.after = q.passed[node]
 		}
 	}
 	return SavedSearch{q.query, q.began, q.tail, q.narrowed, saveSpans(spans)}

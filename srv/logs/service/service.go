@@ -61,6 +61,7 @@ type Service struct {
 	settings settings
 	limiter  limiter
 	losses   losses
+	former   formerCache
 
 	received, dropped atomic.Uint64
 	problem           atomic.Pointer[error] // of the last write to the store

@@ -46,7 +46,7 @@ type View struct {
 	copies  map[string]*store.Snapshot // see survey
 	missing map[string]bool            // the nodes whose absence is noted in the file
 
-	listedWith membership // see formerSpans
+	listedWith membership // when the lines of former nodes were last looked for
 }
 
 // An extent is what one measurement has added to a view. It does not change.
@@ -113,8 +113,11 @@ func (v *View) Grow(ctx context.Context) (size int64, modified time.Time, err er
 		nodes[i].Down = m.Down || v.missing[m.Name] // tail asks for the size several times before it prints
 	}
 	spans, notes := v.s.survey(ctx, nodes, v.copies)
-	former, unlisted := v.formerSpans(ctx, nodes, spans)
-	spans, notes = append(former, spans...), append(notes, unlisted...)
+	if now := v.s.membership(); v.listedWith != now && v.s.mayReadCopies() {
+		v.listedWith = now
+		former, unlisted := v.s.formerSpans(ctx, v.filter.Node, spans)
+		spans, notes = append(former, spans...), append(notes, unlisted...)
+	}
 	for i := range spans {
 		spans[i].after = max(spans[i].after, v.ends[spans[i].Name])
 	}
