@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"time"
 
 	"missingos/srv/dc"
@@ -213,4 +214,35 @@ func (s *Service) withdraw(ctx context.Context, t *term, n viewNode, pairs []vie
 		}
 	}
 	return dc.Errorf(dc.Again, "", "", "it is leaving its groups first")
+}
+
+// leaveAtOnce is how many decommissioned nodes one round of the controller removes. They are prepared in parallel, so the
+// round waits for only one call of Config.BeforeRemoval.
+const leaveAtOnce = 256
+
+// readyToLeave returns nodes that are to be decommissioned, hold nothing any more, and have copied their last lines.
+func (s *Service) readyToLeave(ctx context.Context, t *term, v *view) []dc.NodeID {
+	ready := make([]dc.NodeID, leaveAtOnce)
+	var preparing sync.WaitGroup
+	count := 0
+	for _, n := range v.nodes {
+		if !n.decommission || n.removed || count == leaveAtOnce {
+			continue
+		}
+		t.mu.Lock()
+		left := t.leftLocked(n.id, v.groups)
+		t.mu.Unlock()
+		if len(left) > 0 {
+			continue
+		}
+		slot := &ready[count]
+		count++
+		preparing.Go(func() {
+			if !n.up || s.cfg.BeforeRemoval == nil || s.cfg.BeforeRemoval(ctx, n.id, dc.System(s.cfg.Node)) == nil {
+				*slot = n.id
+			}
+		})
+	}
+	preparing.Wait()
+	return slices.DeleteFunc(ready, func(n dc.NodeID) bool { return n == 0 })
 }

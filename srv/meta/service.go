@@ -56,8 +56,8 @@ type Config struct {
 	// another call to tell. Default: there is none.
 	LastCopies func(context.Context, Removal) error
 
-	// BeforeRemoval is the last step before a node that is up is removed without force. It may return dc.Again.
-	// Optional.
+	// BeforeRemoval is the last step before a node that is up is decommissioned, or removed without force. It may
+	// return dc.Again. Optional.
 	BeforeRemoval func(ctx context.Context, node dc.NodeID, by dc.Principal) error
 
 	// MayDecommission fails if what a full member stores outside of the groups has nowhere to go. It is optional.

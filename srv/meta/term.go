@@ -187,25 +187,16 @@ func (s *Service) change(ctx context.Context, t *term, p placement) error {
 
 // dismiss removes the nodes that are to be decommissioned and hold nothing any more.
 func (s *Service) dismiss(ctx context.Context, t *term, v *view) error {
-	for _, n := range v.nodes {
-		if !n.decommission || n.removed {
-			continue
-		}
-		t.mu.Lock()
-		left := t.leftLocked(n.id, v.groups)
-		t.mu.Unlock()
-		if len(left) > 0 {
-			continue
-		}
+	for _, n := range s.readyToLeave(ctx, t, v) {
 		attempt, cancel := context.WithTimeout(ctx, proposeTimeout)
 		_, err := t.do(attempt, t.replica.NewID(), &command.MetaCommand{
-			Op: &command.MetaCommand_RemoveNode{RemoveNode: &command.MetaRemoveNode{Node: uint64(n.id), IfEmpty: true}},
+			Op: &command.MetaCommand_RemoveNode{RemoveNode: &command.MetaRemoveNode{Node: uint64(n), IfEmpty: true}},
 		})
 		cancel()
 		if err != nil {
 			return err
 		}
-		s.cfg.Log.Info("node decommissioned", "node", n.id)
+		s.cfg.Log.Info("node decommissioned", "node", n)
 	}
 	return nil
 }

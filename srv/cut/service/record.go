@@ -53,12 +53,16 @@ func (f *recordFile) load(dir string, log *slog.Logger) {
 func (f *recordFile) get() *cutpb.Record { return f.record.Load() }
 
 func (f *recordFile) set(record *cutpb.Record) error {
+	f.writing.Lock()
+	defer f.writing.Unlock()
+	return f.setLocked(record)
+}
+
+func (f *recordFile) setLocked(record *cutpb.Record) error {
 	content, err := protojson.Marshal(record)
 	if err != nil {
 		return err
 	}
-	f.writing.Lock()
-	defer f.writing.Unlock()
 	f.record.Store(record)
 	if err := os.MkdirAll(filepath.Dir(f.path), 0o700); err != nil {
 		return err

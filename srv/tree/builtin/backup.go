@@ -37,7 +37,7 @@ func (b *set) backupTree() tree.Tree {
 		env.Registry.MustRegister(member.Metrics()...)
 		return tree.Parts{
 			Register: member.Register, RegisterAdmin: coordinator.Register,
-			Run: []tree.Loop{member.Run},
+			Run: []tree.Loop{member.Run, coordinator.LearnLast(member)},
 		}, nil
 	}}
 }
