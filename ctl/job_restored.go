@@ -337,9 +337,21 @@ func (r *resumption) look(j *restoredJob) {
 	case j.awaited && s.Running > 0 && s.Problem != "restart-loop": // a migration may take any time
 	case s.Ready+s.Succeeded >= s.Desired && (s.Desired > 0 || s.Type == "service" || waited > roomTimeout):
 		end(resultStarted)
+	case s.Ready > 0 && s.Ready+s.Succeeded+countStandbys(j.dir) >= s.Desired:
+		end(resultStarted)
 	case s.Problem == "restart-loop", waited > r.timeout, waited > roomTimeout && s.Pending > 0 && lacksRoom(j.dir):
 		end(resultNotReady)
 	}
+}
+
+// countStandbys counts the tasks that wait for a volume which another task of their job holds.
+func countStandbys(dir string) (count int) {
+	for line := range strings.Lines(whyOf(dir)) {
+		if strings.Contains(line, ": waits for the ") && strings.Contains(line, " of job "+filepath.Base(dir)+" on ") {
+			count++
+		}
+	}
+	return count
 }
 
 // lacksRoom tells whether a task waits for a node, and not for its next attempt.

@@ -68,6 +68,9 @@ func startRestored(ctx context.Context, env *Env, o *jobStartOptions) error {
 			failed++
 		}
 	}
+	if len(t.rows) == 0 {
+		return err
+	}
 	if printErr := t.print(env.Stdout, env.JSON); err != nil || printErr != nil || failed == 0 {
 		return cmp.Or(err, printErr)
 	}
