@@ -31,7 +31,7 @@ var kinds = map[string]string{
 		auth/users/NAME/{id,status}
 		debug/NAME/{stacks,status,waits} log/.dc/stat metrics/{alerts,cluster,jobs/NAME,nodes/*} trace/{slow,job/NAME/*}
 		proc/*/*/{cmdline,environ,fd,stack,status,usage}`,
-	"listing": `jobs/NAME/ps jobs/.dc/{disks,gpus,images,nodes,problems,ps,volumes} proc/.dc/ps`,
+	"listing": `jobs/NAME/ps jobs/.dc/{disks,gpus,images,nodes,problems,ps,restored,volumes} proc/.dc/ps`,
 	"stream": `data{,/NAME}/.dc/watch data/NAME/.dc/stat lock{,/NAME}/.dc/events {log,topics/NAME}/tail svc/_wait/NAME
 		jobs/NAME/{events,results,wait} jobs/NAME/tasks/*/{env,stack,wait}`,
 	"queue": `topics/NAME/groups/g/{next,take,.dc/consume}`,
