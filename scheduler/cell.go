@@ -39,6 +39,7 @@ type Cell struct {
 // A Node is a machine and what is on it.
 type Node struct {
 	*work.Node
+	Removed     bool   // from the cluster; the leader sets it, and only explanations use it
 	Revision    uint64 // when its orders last changed
 	Allocations []Allocation
 	Locals      map[uint64]*work.LocalVolume // by id

@@ -7,10 +7,10 @@ import (
 	"missingos/srv/dc/work"
 )
 
-// presentNodes leaves out the nodes of a cluster that this one was restored from.
+// presentNodes leaves out removed nodes, and those of a cluster that this one was restored from.
 func (c *Cell) presentNodes() (count int) {
 	for _, n := range c.nodes {
-		if !n.Former {
+		if !n.Former && !n.Removed {
 			count++
 		}
 	}

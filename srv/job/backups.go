@@ -40,7 +40,7 @@ func (t *term) expectBackups(ctx context.Context, name string) error {
 	return err
 }
 
-// checkBackupsEvery is less than the time by which a backup may be late, so the leader learns of each deadline before it.
+// checkBackupsEvery is less than the time by which a backup may be late, so the leader sees each deadline coming.
 const checkBackupsEvery = 20 * time.Second
 
 // watchBackups records the alerts of the schedule that time or a failed run raises.
@@ -68,10 +68,11 @@ func (t *term) recordBackupAlerts(ctx context.Context, name string) (nextMs int6
 	case <-ctx.Done():
 		return 0, dc.Errorf(dc.Unavailable, "job", name, "%w", ctx.Err())
 	}
+	removed := t.removedNames()
 	var recorded, raised *work.BackupAlerts
 	err = t.replica.Local(func(rd storage.Reader) error {
 		recorded = cmp.Or(job.Settings(rd).BackupAlerts, &work.BackupAlerts{})
-		raised, nextMs = backupjob.Raised(rd, t.cfg.Cluster, t.replica.Clock())
+		raised, nextMs = backupjob.Raised(rd, t.cfg.Cluster, removed, t.replica.Clock())
 		return nil
 	})
 	if err != nil || proto.Equal(recorded, raised) {

@@ -129,10 +129,10 @@ func TestTurningBackupsOffEndsTheirAlerts(t *testing.T) {
 		c.wantBackupAlerts("without the job", backupjob.Missed)
 		_, err := c.jobs.Configure(c.as(daemon), &work.Settings{BackupAlerts: &work.BackupAlerts{}})
 		if !errors.Is(err, dc.Invalid) {
-			t.Errorf("setting the alerts gives %v", err)
+			c.t.Errorf("setting the alerts gives %v", err)
 		}
 		if _, err := c.jobs.Configure(c.as(daemon), &work.Settings{ExpectsBackups: new(false)}); err != nil {
-			t.Fatal(err)
+			c.t.Fatal(err)
 		}
 		c.wantBackupAlerts("when they are off", "")
 		c.schedule("", "/new")
@@ -151,5 +151,17 @@ func TestStartingARestoredScheduleDoesNotEndItsAlert(t *testing.T) {
 		c.wantBackupAlerts("during the first backup", backupjob.Missed)
 		time.Sleep(backupTakes + time.Minute)
 		c.wantBackupAlerts("after it", "")
+	})
+}
+
+func TestAScheduleWhoseNodesAreAllRemovedRaisesAnAlertAtOnce(t *testing.T) {
+	simulate(t, 3, func(c *cluster) {
+		s, _ := proto.Marshal(&cutpb.Schedule{Destination: "/b", EverySeconds: 7 * 86400, Nodes: []string{"n2", "n3"}})
+		c.mustTry(daemon, backupjob.Name+` schedule="@every 168h" host=true env=BACKUP_SCHEDULE=`+
+			base64.RawURLEncoding.EncodeToString(s))
+		c.removeNode(2)
+		c.wantBackupAlerts("with one of its nodes", "")
+		c.removeNode(3)
+		c.wantBackupAlerts("with none", backupjob.Missed)
 	})
 }

@@ -226,6 +226,7 @@ func (s *Service) Plan(ctx context.Context, r *dcpb.JobsSubmitRequest) (*dcpb.Jo
 	sub.Version.Near = s.cfg.locate(ctx, sub.who, sub.spec)
 	t.lock()
 	defer t.mu.Unlock()
+	t.noteRemovedLocked()
 	lines = append(lines, scheduler.Rehearse(t.broker.Cell, sub.Owner, sub.Version, t.replica.Clock())...)
 	if pull := sub.Version.Pull; pull != nil {
 		lines = append(lines, "this would first pull "+pull.Image)

@@ -179,13 +179,9 @@ func (s *Service) Versions(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsVe
 func (s *Service) Tasks(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsTasks, error) {
 	list := &dcpb.JobsTasks{Nodes: map[uint64]string{}}
 	return list, s.viewJob(ctx, q, func(rd storage.Reader, j *work.Job) {
-		list.Tasks = job.Tasks(rd, j, uint32(q.From), page(q))
+		list.Tasks = s.cfg.shownTasks(rd, j, uint32(q.From), page(q))
 		for _, t := range list.Tasks {
 			name(rd, list.Nodes, t.Node)
-			t.NodeGone = t.Node != 0 && !t.Active() && s.cfg.isRemoved(t.Node)
-			if t.NodeGone && t.Sealed == nil && t.Exit < 0 && s.cfg.Former(dc.NodeID(t.Node)) {
-				t.Sealed = &work.Sealed{} // it was lost before the backup, and reads as those that the restore has ended
-			}
 		}
 		s.cfg.hideOutput(rpc.Principal(q.Header), j, list.Tasks)
 	})
@@ -242,6 +238,7 @@ func (s *Service) Why(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsText, e
 	var lines []string
 	err := s.viewCell(ctx, q, func(t *term, j *work.Job, live *scheduler.Job) error {
 		if live != nil {
+			t.noteRemovedLocked()
 			lines = append(scheduler.Why(t.broker.Cell, live, t.replica.Clock()), t.volumeWaitsLocked(live)...)
 		}
 		if j.Reason != "" {
@@ -294,7 +291,9 @@ func (s *Service) Loads(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsLoads
 	}
 	list := &dcpb.JobsLoads{}
 	return list, t.confirmed(ctx, func() error {
-		nodes := slices.DeleteFunc(slices.Clone(t.broker.Cell.Nodes()), (*scheduler.Node).GetFormer)
+		t.noteRemovedLocked()
+		removed := func(n *scheduler.Node) bool { return n.Removed }
+		nodes := slices.DeleteFunc(slices.Clone(t.broker.Cell.Nodes()), removed)
 		for i := q.From; i < uint64(len(nodes)) && len(list.Loads) < page(q); i++ {
 			load := t.broker.Cell.Load(nodes[i])
 			load.Gpus = s.cfg.heldGPUs(p, nodes[i])

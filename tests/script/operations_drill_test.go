@@ -11,8 +11,8 @@ import (
 	"missingos/tests/need"
 )
 
-// beforeTheDrill builds a cluster in mode enforce with a service behind the ingress and a user, backs it up, and deletes
-// its directories. Only what the page says to keep remains, and the clients' trust in the two old keys.
+// beforeTheDrill builds a cluster in mode enforce with a service behind the ingress and a user, backs it up, and
+// deletes its directories. Only what the page says to keep remains, and the clients' trust in the two old keys.
 const beforeTheDrill = `unset BASH_ENV; cd; DC1=$DC_MOUNT; . ssh.sh; . ingress.sh
 (
 	set -eo pipefail

@@ -14,14 +14,17 @@ import (
 // or a run that finds a node, so the leader records it in the settings of jobs.
 
 // Raised returns the alerts to record at a time, and when that changes next if the state does not. cluster is the id
-// of this cluster, or "" if it is unknown.
-func Raised(r storage.Reader, cluster string, nowMs int64) (_ *work.BackupAlerts, nextMs int64) {
+// of this cluster, or "" if it is unknown. removed has the names of the nodes that have left it.
+func Raised(
+	r storage.Reader, cluster string, removed map[string]bool, nowMs int64,
+) (_ *work.BackupAlerts, nextMs int64) {
 	j, s := read(r)
 	causes := causesOf(r, j, s)
 	if s == nil && causes == nil { // the schedule was turned off
 		return &work.BackupAlerts{}, math.MaxInt64
 	}
-	if s != nil && cluster != "" && s.Cluster != cluster { // it was restored, and none of its runs can succeed
+	isRemoved := func(name string) bool { return removed[name] }
+	if s != nil && (cluster != "" && s.Cluster != cluster || s.hasNoNode(isRemoved)) { // no run can succeed
 		causes = append(causes, job.Problem{Name: Missed, UntilMs: math.MaxInt64})
 	}
 	raised, nextMs := stillRaised(r), math.MaxInt64
@@ -34,6 +37,11 @@ func Raised(r storage.Reader, cluster string, nowMs int64) (_ *work.BackupAlerts
 		}
 	}
 	return raised, nextMs
+}
+
+// hasNoNode tells whether all nodes that found the schedule's directory have left the cluster.
+func (s *schedule) hasNoNode(isRemoved func(name string) bool) bool {
+	return len(s.Nodes) > 0 && !slices.ContainsFunc(s.Nodes, func(name string) bool { return !isRemoved(name) })
 }
 
 // stillRaised returns the recorded alerts that no backup has ended.
@@ -81,6 +89,6 @@ func withRaised(causes []job.Problem, raised *work.BackupAlerts) []job.Problem {
 		}
 	}
 	add(Failed, raised.FailedMs, "a failure was noticed")
-	add(Missed, raised.MissedMs, "they were found to be late or stopped")
+	add(Missed, raised.MissedMs, "they were found to be late, stopped or unable to run")
 	return causes
 }

@@ -211,8 +211,15 @@ func (s *Service) Show(ctx context.Context, _ *cutpb.ScheduleRequest) (*cutpb.Sc
 	if j.Phase == work.Job_RUNNING {
 		status.NextMs = found.nextMs(j)
 	}
+	isRemoved := func(name string) bool {
+		m, ok := s.env.Directory.Named(name)
+		return !ok || m.Removed
+	}
 	if found.Cluster != s.env.Cluster {
 		status.NextMs, status.Problems = 0, []string{ofOldCluster(found)}
+	} else if found.hasNoNode(isRemoved) {
+		status.Problems = []string{"all nodes that found the directory have been removed; mount it on the present " +
+			"ones, and set the schedule again"}
 	}
 	var success *work.Job
 	for _, run := range runs {
