@@ -109,6 +109,7 @@ func (c *creation) begin(ctx context.Context, from Cut) error {
 	if err != nil {
 		return err
 	}
+	c.warnOfCopies(l, base)
 	c.m = &Manifest{
 		ID:         fmt.Sprintf("%06d-%s", numberOf(l.find(""))+1, from.Time.UTC().Format(idTimeLayout)),
 		Repository: c.repo.config.ID, Cluster: from.Cluster, Version: from.Version, Time: from.Time.UTC(),
@@ -151,7 +152,7 @@ func (c *creation) findBase(ctx context.Context, l *listing) (*Manifest, error) 
 	for _, id := range slices.Backward(l.backups) {
 		m, err := c.repo.readManifest(ctx, id)
 		if isDamage(err) {
-			c.warn("%v; that backup cannot be restored", err)
+			c.warn("%v%s", err, cmp.Or(l.hasCopy(err), "; that backup cannot be restored"))
 			continue
 		} else if err != nil || !c.cfg.Full {
 			return m, err
@@ -260,7 +261,9 @@ func (c *creation) storeRows(ctx context.Context, g *Group, old Rows) error {
 	}
 	add := func(row cut.Row) error { return d.add(ctx, row) }
 	var checked int64
+	spare := newSpareWriter(g.Kind)
 	err = c.source.Rows(ctx, g.ID, nil, func(row cut.Row) error {
+		spare.add(row)
 		err := c.account(ctx, rowBytes(row))
 		if err == nil && g.Kind == dc.KindKV {
 			err = splitPack(row, add)
@@ -282,6 +285,9 @@ func (c *creation) storeRows(ctx context.Context, g *Group, old Rows) error {
 	})
 	if err == nil {
 		g.Rows, err = d.finish(ctx)
+	}
+	if err == nil {
+		g.Spare, err = c.spareFrame(spare)
 	}
 	return err
 }
@@ -332,8 +338,18 @@ func (c *creation) commit(ctx context.Context) error {
 	if err := c.repo.present(l, c.m.objects()...); err != nil {
 		return fmt.Errorf("%w; something else is changing the backups; run the command again", err)
 	}
+	if err := c.storeCopies(ctx, l); err != nil {
+		return err
+	}
 	c.m.WrittenBytes = c.up.written
-	if err := c.put(ctx, manifestPrefix+c.m.ID, c.m); err != nil {
+	text, err := c.encode(c.m)
+	if err != nil {
+		return err
+	}
+	if err := c.replace(ctx, l, copyOf(manifestPrefix+c.m.ID), text); err != nil {
+		return err
+	}
+	if err := c.repo.store.Put(ctx, manifestPrefix+c.m.ID, text); err != nil {
 		return err
 	}
 	// After a long pause at this very point, a prune may have removed the new objects before it could see the manifest.

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"maps"
 	"slices"
@@ -57,7 +58,7 @@ func TestAnyDamageToAnyFileIsNamedAndRepairedByTheNextBackup(t *testing.T) {
 			g.cfg.Full = len(damaged) == len(data) // create does not read everything
 			g.create()
 			if !g.cfg.Full && !strings.Contains(strings.Join(g.warnings, " "), name) &&
-				!strings.HasPrefix(name, manifestPrefix+"000001") {
+				!strings.HasPrefix(cmp.Or(originalOf(name), name), manifestPrefix+"000001") {
 				t.Errorf("%s %s: create warns %q", kind, name, g.warnings)
 			}
 			_, err := g.prune(1)

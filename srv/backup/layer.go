@@ -203,13 +203,10 @@ func (r *layerReader) nextEdit(ctx context.Context) error {
 		r.ended = err == io.EOF
 		return err
 	}
-	edit, n := binary.Uvarint(r.edits.rest)
-	op, count := edit&(1<<opBits-1), edit>>opBits
-	if n <= 0 || count == 0 || op > opInsert ||
-		op == opInsert && count > uint64(len(r.edits.rest)-n)/fingerprintBytes {
-		return r.edits.damaged(errMalformed)
+	var err error
+	if r.op, r.left, r.edits.rest, err = takeEdit(r.edits.rest); err != nil {
+		return r.edits.damaged(err)
 	}
-	r.op, r.left, r.edits.rest = op, count, r.edits.rest[n:]
 	return nil
 }
 

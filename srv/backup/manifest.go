@@ -52,7 +52,7 @@ type catalog struct {
 	Backups    []string `json:"backups"`
 }
 
-// A Manifest describes one backup. It is not encrypted, and holds no names or values of users' data but Path.
+// A Manifest describes one backup. It is not encrypted, and shows no names or values of users' data but Path.
 type Manifest struct {
 	ID         string    `json:"id"`
 	Repository string    `json:"repository"`
@@ -76,6 +76,8 @@ type Manifest struct {
 	// Full says that the backup was asked not to build on earlier ones.
 	Full         bool  `json:"full,omitzero"`
 	WrittenBytes int64 `json:"written_bytes"` // of objects, by the run that finished it
+	// Copies says that the manifest and the objects on which most depends are stored twice.
+	Copies bool `json:"copies,omitzero"`
 }
 
 // A Group is the state of one Raft group. Index, Term and Clock (Unix milliseconds) are those of its last log entry.
@@ -87,6 +89,8 @@ type Group struct {
 	Term  dc.Term    `json:"term"`
 	Clock int64      `json:"clock"`
 	Rows  Rows       `json:"rows"`
+	// Spare is a frame with the rows that describe the others, encrypted like those.
+	Spare []byte `json:"spare,omitzero"`
 }
 
 // Rows is a sequence of rows in key order.
@@ -128,7 +132,7 @@ func (m *Manifest) Bytes() int64 {
 
 // StoredBytes returns the size of the objects that the backup needs. Other backups may share them.
 func (m *Manifest) StoredBytes() (n int64) {
-	for _, o := range m.objects() {
+	for _, o := range append(m.objects(), m.copied()...) {
 		n += o.Size
 	}
 	return n

@@ -18,9 +18,11 @@ const (
 	metaPiece     = 0x80 // the value goes on in the next row; storage has no such Meta
 )
 
+func isPack(row cut.Row) bool { return row.Meta == 0 && row.Key[0] == packKeyPrefix }
+
 // splitPack calls fn with the pieces of a row of a kv group, or with the row if it is no pack.
 func splitPack(row cut.Row, fn func(cut.Row) error) error {
-	if row.Meta != 0 || row.Key[0] != packKeyPrefix {
+	if !isPack(row) {
 		return fn(row)
 	}
 	// Equal pieces of different packs need different fingerprints, or the differ would take one for the other.

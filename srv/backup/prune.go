@@ -107,17 +107,20 @@ func (w *Writer) shortenCatalog(ctx context.Context, kept []string, remove func(
 	return w.putCatalog(ctx, kept)
 }
 
-// findGarbage returns the objects that neither the kept backups nor the checkpoint need.
+// findGarbage returns the objects and copies that neither the kept backups nor the checkpoint need.
 func (w *Writer) findGarbage(ctx context.Context, l *listing, kept []string) ([]string, error) {
 	newest := l.find("")
 	if newest != "" && !slices.Contains(kept, newest) {
 		return nil, dc.Errorf(dc.NotFound, "", w.repo.path(manifestPrefix+newest), "is missing")
 	}
 	garbage := maps.Clone(l.sizes)
-	maps.DeleteFunc(garbage, func(name string, _ int64) bool { return !objectPattern.MatchString(name) })
+	maps.DeleteFunc(garbage, func(name string, _ int64) bool {
+		return !objectPattern.MatchString(name) && originalOf(name) == ""
+	})
 	spare := func(m *Manifest) {
 		for _, o := range m.objects() {
 			delete(garbage, o.Name)
+			delete(garbage, copyOf(o.Name))
 		}
 	}
 	for _, id := range kept {
@@ -131,6 +134,7 @@ func (w *Writer) findGarbage(ctx context.Context, l *listing, kept []string) ([]
 			w.warn("%v; backup %s is kept, but cannot be restored", err, id)
 		}
 		spare(m)
+		delete(garbage, copyOf(manifestPrefix+id))
 	}
 	m, err := w.checkpoint(ctx, l)
 	if m != nil {

@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
-	"slices"
 	"strings"
 
 	"missingos/srv/cut"
@@ -17,27 +16,28 @@ import (
 // it passes it on, and that nothing was left out before it returns nil. An error of fn is returned as it is.
 type Backup struct {
 	*Manifest
-	repo      *Repository
-	key       []byte
-	salvaging bool
+	repo  *Repository
+	key   []byte
+	found *findings
 }
 
 // Backup opens the backup with the given id or number, or for "" the newest. It checks that all its objects are there
 // and that the identities can decrypt it. It never falls back to an older backup.
 func (r *Repository) Backup(ctx context.Context, name string) (*Backup, error) {
-	return r.open(ctx, name, false)
+	return r.open(ctx, Choice{Name: name})
 }
 
-// Salvage is [Repository.Backup] for a restore that does without damaged blocks. It accepts a backup with missing or
-// truncated objects, which then fail when they are read.
+// Salvage is [Repository.Backup] for a restore that does without what is damaged. It accepts a backup with missing or
+// truncated objects, and finds the blocks of a damaged index in the packs.
 func (r *Repository) Salvage(ctx context.Context, name string) (*Backup, error) {
-	return r.open(ctx, name, true)
+	return r.open(ctx, Choice{Name: name, Salvage: true})
 }
 
 // Salvaging tells whether the backup comes from [Repository.Salvage].
-func (b *Backup) Salvaging() bool { return b.salvaging }
+func (b *Backup) Salvaging() bool { return b.found != nil && b.found.choice.Salvage }
 
-func (r *Repository) open(ctx context.Context, name string, salvaging bool) (*Backup, error) {
+func (r *Repository) open(ctx context.Context, c Choice) (*Backup, error) {
+	name := c.Name
 	l, err := r.list(ctx)
 	if err != nil {
 		return nil, err
@@ -54,18 +54,21 @@ func (r *Repository) open(ctx context.Context, name string, salvaging bool) (*Ba
 				name, other, id)
 		}
 	}
-	m, err := r.readManifest(ctx, id)
+	if l.catalogErr != nil && name == "" {
+		c.warn(l.catalogErr.Error() + "; the loss of a newer backup would not be noticed")
+	}
+	m, err := r.manifestToRestore(ctx, l, id, c)
 	if err != nil {
 		return nil, err
 	}
-	if err := r.present(l, m.objects()...); err != nil && !salvaging {
+	if err := r.presentOrCopied(l, m); err != nil && !c.Salvage && !c.Part {
 		return nil, fmt.Errorf("%w; --salvage restores what does not need it", err)
 	}
 	key, err := r.keyOf(m)
 	if err != nil {
 		return nil, err
 	}
-	return &Backup{m, r, key, salvaging}, nil
+	return &Backup{m, r, key, &findings{choice: c, damaged: map[string]bool{}}}, nil
 }
 
 // keyOf returns the key of the fingerprints of a backup's groups. The error is dc.Denied if no identity fits.
@@ -112,17 +115,12 @@ func (r *Repository) deriveKey(secret []byte) []byte {
 
 // Rows calls fn with a group's rows in key order. fn may keep a row, but must not change it.
 func (b *Backup) Rows(ctx context.Context, group dc.GroupID, fn func(cut.Row) error) error {
-	i := slices.IndexFunc(b.Groups, func(g Group) bool { return g.ID == group })
-	if i < 0 {
-		return dc.Errorf(dc.NotFound, "", b.repo.path(manifestPrefix+b.ID), "has no group %d", uint64(group))
-	}
-	join := joinPieces(fn)
-	return b.repo.scan(ctx, b.Groups[i].Rows, b.key, func(e *entry) error { return join(e.row) })
+	return b.SalvageRows(ctx, group, fn, refuse)
 }
 
 // BlockList calls fn for each block, in the order of their ids.
 func (b *Backup) BlockList(ctx context.Context, fn func(id file.BlockID, size int) error) error {
-	return b.repo.scanIndex(ctx, b.BlockIndex, func(l location) error { return fn(l.id, l.size) })
+	return b.scanBlocks(ctx, nil, func(l location) error { return fn(l.id, l.size) })
 }
 
 // A frameRead is the blocks that follow each other in the index and are in one frame.
@@ -147,7 +145,7 @@ func (b *Backup) SomeBlocks(
 ) error {
 	produce := func(ctx context.Context, emit func(*frameRead) error) error {
 		var run []location
-		err := b.repo.scanIndex(ctx, b.BlockIndex, func(l location) error {
+		err := b.scanBlocks(ctx, nil, func(l location) error {
 			wanted, err := want(l.id, l.size)
 			if err != nil || !wanted {
 				return err

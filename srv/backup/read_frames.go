@@ -20,11 +20,19 @@ type Place struct {
 
 // Places calls fn with the place of each block, in the order of their ids.
 func (b *Backup) Places(ctx context.Context, fn func(file.BlockID, Place) error) error {
+	return b.SomePlaces(ctx, nil, fn)
+}
+
+// SomePlaces is [Backup.Places] for a caller who wants only some blocks. Before a damaged part of the index it asks
+// needs whether a block is still wanted below an id, or for nil at all. If not, that damage is of no concern.
+func (b *Backup) SomePlaces(
+	ctx context.Context, needs func(below *file.BlockID) bool, fn func(file.BlockID, Place) error,
+) error {
 	packs := make(map[string]uint32, len(b.Packs))
 	for i, p := range b.Packs {
 		packs[p.Name] = uint32(i)
 	}
-	return b.repo.scanIndex(ctx, b.BlockIndex, func(l location) error {
+	return b.scanBlocks(ctx, needs, func(l location) error {
 		pack, listed := packs[l.pack]
 		if !listed {
 			return b.repo.inconsistent(b.BlockIndex)
@@ -53,7 +61,7 @@ func (b *Backup) ReadFrames(
 		case err == nil:
 		case kind == dc.Corrupt:
 			r.damage, err = err, nil
-		case kind == dc.NotFound && b.Salvaging() && !b.repo.pruned(ctx, b.ID):
+		case kind == dc.NotFound && !b.repo.pruned(ctx, b.ID):
 			r.damage, err = dc.Errorf(dc.Corrupt, "", "", "%v", err), nil
 		}
 		return err

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"slices"
 	"strconv"
@@ -89,6 +90,8 @@ func (r *Repository) List(ctx context.Context, fn func(m *Manifest, problem erro
 		}
 		if problem != nil && r.pruned(ctx, id) {
 			continue
+		} else if advice := l.hasCopy(problem); advice != "" {
+			problem = fmt.Errorf("%w%s", problem, advice)
 		}
 		if err := fn(m, problem); err != nil {
 			return err

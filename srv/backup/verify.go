@@ -86,7 +86,7 @@ func (r *Repository) Verify(ctx context.Context, progress *Progress) (Report, er
 			if r.pruned(ctx, id) {
 				continue
 			}
-			verdict.Problem = err.Error()
+			verdict.Problem = err.Error() + l.hasCopy(err)
 			v.note(err)
 		} else if err != nil {
 			return Report{}, err
@@ -218,6 +218,9 @@ func (v *verification) checkBackup(ctx context.Context, verdict *Verdict) error 
 	id := verdict.ID
 	m, err := v.readManifest(ctx, id)
 	if err != nil {
+		return err
+	}
+	if err := v.checkCopies(ctx, m); err != nil {
 		return err
 	}
 	var problems []error
