@@ -25,6 +25,7 @@ type Editor struct {
 
 	clockMs int64
 	change  func(storage.Tx)
+	stopped func() error // see StopWith; may be nil
 	err     error
 }
 
@@ -48,7 +49,7 @@ func (m machine) Apply(tx storage.Tx, _ []byte) ([]byte, error) {
 
 // Do applies change as one entry. Like a command, it must do a bounded amount of work.
 func (e *Editor) Do(change func(tx storage.Tx)) {
-	if e.err != nil {
+	if e.failed() {
 		return
 	}
 	e.change = change
