@@ -24,7 +24,7 @@ import (
 // backupChoice is the flags that choose and decrypt a backup.
 type backupChoice struct {
 	which, identity string
-	salvage         bool
+	salvage, part   bool
 }
 
 func (c *backupChoice) addFlags(fs *flag.FlagSet, byDefault string) {
@@ -41,14 +41,8 @@ func (c backupChoice) open(ctx context.Context, env *Env, destination string) (*
 	if err != nil {
 		return nil, err
 	}
-	repo, err := backup.Open(ctx, dest, identities)
-	if err != nil {
-		return nil, err
-	}
-	if c.salvage {
-		return repo.Salvage(ctx, c.which)
-	}
-	return repo.Backup(ctx, c.which)
+	choice := backup.Choice{Name: c.which, Salvage: c.salvage, Part: c.part, Warn: env.warnOfBackup}
+	return backup.OpenBackup(ctx, dest, identities, choice)
 }
 
 // showPhases shows the progress of one phase after the other, until stop is called.
@@ -77,14 +71,14 @@ func backupRestoreCommand() *Command {
 			"It names what it cannot keep. If some files cannot be restored, it restores the others, names those, and " +
 			"fails. After an interruption, run it again: it removes what was left, and begins " +
 			"anew. It keeps the rows that it needs in $TMPDIR or /var/tmp.\n" + destinationHelp,
-		Exits: ", 3 files were left out or have holes, because the backup lacks some of their blocks",
+		Exits: ", 3 something was left out or has holes, because the backup lacks blocks or has damaged rows",
 		Example: "dcctl backup restore /mnt/backups/dc /dc/data/home/ada/notes.txt\n" +
 			"dcctl backup restore s3://backups/dc /dc/kv/users --to /dc/kv/users-old --backup 12 --identity key.txt",
 		Flags: func(fs *flag.FlagSet) any {
-			o := new(restoreOptions)
+			o := &restoreOptions{backupChoice: backupChoice{part: true}}
 			o.addFlags(fs, "the newest")
 			fs.BoolVar(&o.salvage, "salvage", false,
-				"restore damaged files too, with holes, and name the missing ranges")
+				"restore what is left of damaged files, tables and topics, and name what is missing")
 			fs.StringVar(&o.to, "to", "", "the `path` to create (default: PATH)")
 			return o
 		},
@@ -178,7 +172,7 @@ func runBackupRestore(ctx context.Context, env *Env, opts any, args []string) er
 	if err == nil && len(result.FailedFiles) > 0 {
 		return fmt.Errorf("%s is incomplete: all is restored except for what is named above", r.to)
 	}
-	if err == nil && len(result.MissingFiles)+len(result.SalvagedFiles) > 0 {
+	if err == nil && len(result.MissingFiles)+len(result.SalvagedFiles)+len(result.Lost) > 0 {
 		return exitMissingBlocks
 	}
 	return err
@@ -204,6 +198,9 @@ func (e *Env) warnOfRestore(result extract.Result) {
 			e.warnOfBackup(fmt.Sprintf("%q is the image of a disk; check its filesystem before a job uses it "+
 				"(see \"Salvage damaged files\" in the operations guide)", f.Path))
 		}
+	}
+	for _, f := range result.Lost {
+		e.warnOfBackup(fmt.Sprintf("%q %s", f.Path, f.Problem))
 	}
 	for _, f := range result.FailedFiles {
 		fmt.Fprintf(e.Stderr, "dcctl: %q %s\n", f.Path, f.Problem)
@@ -270,7 +267,8 @@ func restoreBlocksCommand() *Command {
 		Flags: func(fs *flag.FlagSet) any {
 			o := new(restoreBlocksOptions)
 			o.addFlags(fs, "the one that `dcd restore` took")
-			fs.BoolVar(&o.salvage, "salvage", false, "begin although files of the backup are missing or truncated")
+			fs.BoolVar(&o.salvage, "salvage", false,
+				"begin although files of the backup are missing or damaged, its index too")
 			fs.BoolVar(&o.noSpaceCheck, "no-space-check", false, "begin although the files would not fit uncompressed")
 			fs.BoolVar(&o.giveUp, "give-up", false,
 				"without DEST: end the restore, and lose the blocks that are not back")

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -41,7 +42,7 @@ flags:
   --no-space-check       begin although the files would not fit uncompressed; it still stops at the reserve
   --defer-blocks         restore all but the content of files, for a backup that is larger than this machine; then add
                          nodes, and run "dcctl backup restore-blocks DEST"
-  --salvage              do without the blocks that are damaged or missing in the backup
+  --salvage              do without what is damaged or missing in the backup, and name what is lost
 
 example:
   dcd restore --from /mnt/backups/dc --dir /var/lib/dc --listen 10.0.0.1:7770 && dcd run --dir /var/lib/dc
@@ -65,7 +66,7 @@ func restoreNode(ctx context.Context, args []string, stdout, stderr io.Writer) (
 	reserve := f.String("reserve", "", "bytes of the disk to leave free; default: 5% of it")
 	noSpaceCheck := f.Bool("no-space-check", false, "begin although the files would not fit uncompressed")
 	deferBlocks := f.Bool("defer-blocks", false, "leave the content of files for dcctl backup restore-blocks")
-	salvage := f.Bool("salvage", false, "do without the blocks that are damaged or missing in the backup")
+	salvage := f.Bool("salvage", false, "do without what is damaged or missing in the backup")
 	if err := f.parse(args); err != nil {
 		return err
 	}
@@ -89,7 +90,9 @@ func restoreNode(ctx context.Context, args []string, stdout, stderr io.Writer) (
 		}
 		err = errors.Join(err, dir.Close())
 	}()
-	b, err := openBackup(ctx, *from, *which, *identity, *salvage)
+	clear := clearLine(stderr)
+	warn := func(message string) { fmt.Fprintf(stderr, "%swarning: %s\n", clear, message) }
+	b, err := openBackup(ctx, *from, *identity, backup.Choice{Name: *which, Salvage: *salvage, Warn: warn})
 	if err != nil {
 		return err
 	}
@@ -104,7 +107,15 @@ func restoreNode(ctx context.Context, args []string, stdout, stderr io.Writer) (
 		b.ID, b.Cluster, b.Time.UTC().Format(time.RFC3339), sizeText(uint64(bytes)))
 	var done atomic.Int64
 	stop := showProgress(stderr, &done, bytes)
-	result, err := run(ctx, b, dir, reserveBytes, &done)
+	var result restore.Result
+	if *salvage {
+		result, err = restore.Salvage(ctx, b, dir, restore.Options{
+			ReserveBytes: reserveBytes, DeferBlocks: *deferBlocks, Done: &done,
+			Report: func(subject, problem string) { fmt.Fprintf(stderr, "%slost: %q %s\n", clear, subject, problem) },
+		})
+	} else {
+		result, err = run(ctx, b, dir, reserveBytes, &done)
+	}
 	if stop(); errors.Is(err, dc.NoSpace) {
 		return fmt.Errorf("%w; use a larger disk or a smaller --reserve, or --defer-blocks and more nodes", err)
 	} else if err != nil {
@@ -118,11 +129,15 @@ func restoreNode(ctx context.Context, args []string, stdout, stderr io.Writer) (
 		return err
 	}
 	reportRestored(stderr, result)
+	if len(result.DamagedGroups) > 0 {
+		reportSalvaged(stderr, result, b.Alternative(ctx))
+	}
 	fmt.Fprintf(stderr, "created cluster %s with node %s (%s) at %s; start it with: dcd run --dir %s\n",
 		id.Cluster, id.Node, id.Name, dir.Address(), f.dir)
 	if *deferBlocks {
 		fmt.Fprintf(stderr, "%s of files are still in the backup; add nodes, and then run: "+
-			"dcctl backup restore-blocks %s\n", sizeText(uint64(b.BlockBytes)), *from)
+			"dcctl backup restore-blocks %s%s\n", sizeText(uint64(b.BlockBytes)), *from,
+			map[bool]string{true: " --salvage"}[*salvage])
 	}
 	fmt.Fprintln(stdout, id.Node)
 	return nil
@@ -149,7 +164,21 @@ func reportRestored(w io.Writer, result restore.Result) {
 	}
 }
 
-func openBackup(ctx context.Context, from, which, identityFile string, salvage bool) (*backup.Backup, error) {
+func reportSalvaged(w io.Writer, result restore.Result, alternative string) {
+	fmt.Fprintf(w, "rows of %s are damaged in the backup", strings.Join(result.DamagedGroups, ", "))
+	if result.Losses == 0 {
+		fmt.Fprintln(w, ", but all that they held could be made again or is not restored anyway")
+	} else {
+		fmt.Fprintf(w, "; keep the %d lines above that begin with \"lost:\", since nothing else records them; %s\n",
+			result.Losses, alternative)
+	}
+	hasFiles := func(group string) bool { return strings.HasPrefix(group, dc.KindData) }
+	if slices.ContainsFunc(result.DamagedGroups, hasFiles) {
+		fmt.Fprintln(w, `when the node runs, run "dcctl data check --repair" to correct counts of links and quotas`)
+	}
+}
+
+func openBackup(ctx context.Context, from, identityFile string, choice backup.Choice) (*backup.Backup, error) {
 	identities, err := backup.ReadIdentities(identityFile)
 	if err != nil {
 		return nil, err
@@ -158,15 +187,7 @@ func openBackup(ctx context.Context, from, which, identityFile string, salvage b
 	if err != nil {
 		return nil, err
 	}
-	backups, err := backup.Open(ctx, st, identities)
-	if err != nil {
-		return nil, err
-	}
-	open := backups.Backup
-	if salvage {
-		open = backups.Salvage
-	}
-	b, err := open(ctx, which)
+	b, err := backup.OpenBackup(ctx, st, identities, choice)
 	if err != nil {
 		return nil, err
 	}
@@ -193,13 +214,21 @@ func checkSpace(dir *node.Restoring, b *backup.Backup, reserveBytes uint64, with
 		sizeText(rows+blocks), sizeText(reserve), sizeText(free), advice)
 }
 
-// showProgress reports on done until stop is called.
-func showProgress(w io.Writer, done *atomic.Int64, totalBytes int64) (stop func()) {
-	every, form, clear := logProgressEvery, "%s\n", ""
+// clearLine returns what removes the line of progress, which only a terminal has.
+func clearLine(w io.Writer) string {
 	if f, ok := w.(*os.File); ok {
 		if _, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS); err == nil {
-			every, form, clear = terminalProgressEvery, "\r%s\x1b[K", "\r\x1b[K"
+			return "\r\x1b[K"
 		}
+	}
+	return ""
+}
+
+// showProgress reports on done until stop is called.
+func showProgress(w io.Writer, done *atomic.Int64, totalBytes int64) (stop func()) {
+	every, form, clear := logProgressEvery, "%s\n", clearLine(w)
+	if clear != "" {
+		every, form = terminalProgressEvery, "\r%s\x1b[K"
 	}
 	ended, began := make(chan struct{}), time.Now()
 	var showing sync.WaitGroup

@@ -48,6 +48,9 @@ type Result struct {
 	Enforce     bool     // the cluster is in mode enforce
 
 	MissingBlocks int // see backup.Manifest; of a salvaged backup, also the damaged ones
+
+	DamagedGroups []string // that have lost rows
+	Losses        int      // how often [Options.Report] was called
 }
 
 // Check tells why a backup cannot be restored by this program, which has the given version, at this time.
@@ -109,6 +112,11 @@ type restorer struct {
 	missing map[file.BlockID]bool // while a slot moves, two groups have its blocks
 
 	deferBlocks bool
+
+	// Only [Salvage] sets these.
+	imported bool
+	gaps     map[dc.GroupID]storage.Gaps
+	report   edit.Report
 }
 
 // Run writes the content of a backup that has passed [Check] into t. It adds the bytes of rows and blocks to done as
@@ -131,6 +139,9 @@ func (r *restorer) run(ctx context.Context, reserveBytes uint64) (_ Result, err 
 		return Result{}, err
 	}
 	rowBytes, _ := DiskBytes(b)
+	if r.imported {
+		rowBytes = 0
+	}
 	r.blocks, err = block.Open(block.Config{
 		Dir: t.BlocksDir(), Node: r.node, ReserveBytes: int64(reserveBytes + rowBytes),
 		Compress: func() bool { return true },
@@ -202,8 +213,10 @@ func (r *restorer) group(ctx context.Context, g backup.Group) error {
 			return put(row.Key, row.Meta, row.Value)
 		})
 	}
-	if err := storage.Import(ctx, dir, storage.Mark{Index: g.Index, Term: g.Term}, g.Clock, rows); err != nil {
-		return err
+	if !r.imported {
+		if err := r.importRows(ctx, g, rows); err != nil {
+			return err
+		}
 	}
 	e, err := edit.Open(dir, r.now.UnixMilli())
 	if err != nil {
@@ -216,6 +229,10 @@ func (r *restorer) group(ctx context.Context, g backup.Group) error {
 		return fmt.Errorf("restore group %s of backup %s: %w", g.Name, r.backup.ID, err)
 	}
 	return r.target.Seed(g.ID, at)
+}
+
+func (r *restorer) importRows(ctx context.Context, g backup.Group, rows storage.RowSource) error {
+	return storage.Import(ctx, r.target.ShardDir(g.ID), storage.Mark{Index: g.Index, Term: g.Term}, g.Clock, rows)
 }
 
 // adapt changes a group's rows for the new cluster.

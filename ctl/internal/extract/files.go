@@ -41,6 +41,10 @@ type tree struct {
 	unsettled map[dc.GroupID][]*command.DataRow
 	readers   map[int]storage.Reader // by the numbers of the data groups
 	failures  failures
+
+	foundEntries map[file.Ino][]*command.DataName // by directory, those in gaps; nil until one is needed
+	losesNames   map[dc.GroupID]bool              // the groups in which inodes are lost that would have told of more
+	topIsLost    bool
 }
 
 // Files restores the file or directory that from names below /dc/data as to, which is a path of this machine.
@@ -61,16 +65,23 @@ func (s *Source) Files(ctx context.Context, from, to string) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
+	if err := t.salvageInodes(ctx, shards); err != nil {
+		return Result{}, err
+	}
 	var result Result
 	err = t.viewSettled(shards, func() (err error) {
 		result, err = t.write(ctx, to)
 		return err
 	})
+	result.Lost = s.lost
 	return result, err
 }
 
 func (s *Source) newTree(from string) *tree {
-	return &tree{Source: s, path: from, items: map[file.Ino]*item{}, unsettled: map[dc.GroupID][]*command.DataRow{}}
+	return &tree{
+		Source: s, path: from, items: map[file.Ino]*item{}, unsettled: map[dc.GroupID][]*command.DataRow{},
+		losesNames: map[dc.GroupID]bool{},
+	}
 }
 
 // loadContent reads the rows of inodes, which are sorted, other than their entries.
@@ -145,9 +156,8 @@ func (t *tree) findTop(ctx context.Context) (*command.DataDentry, error) {
 				return dc.Errorf(dc.NotDir, "", t.shownPath(""),
 					"in the backup, what comes before %q is no directory; symbolic links are not followed", name)
 			}
-			var found bool
-			if top, found = data.Child(rd, file.Ino(top.Ino), name); !found {
-				return t.notFound(t.shownPath(""))
+			if top, err = t.child(ctx, rd, file.Ino(top.Ino), name); err != nil {
+				return err
 			}
 		}
 		return nil
@@ -190,6 +200,9 @@ func (t *tree) loadNames(ctx context.Context, wanted func(name []byte) bool) ([]
 		for _, g := range states {
 			t.unsettled[g.Group] = data.Unsettled(g, states)
 		}
+		if data.LosesDecisions(states, t.gapsOf) {
+			t.reportLoss(t.shownPath(""), "may show half of a change between two data groups that was in progress")
+		}
 		return nil
 	})
 }
@@ -197,9 +210,7 @@ func (t *tree) loadNames(ctx context.Context, wanted func(name []byte) bool) ([]
 // viewSettled completes the changes across groups in shards, and calls read while they are t's readers.
 func (t *tree) viewSettled(shards []*shard, read func() error) error {
 	for _, sh := range shards {
-		if rows := t.unsettled[sh.group.ID]; len(rows) > 0 {
-			sh.Do(func(tx storage.Tx) { data.WriteRows(tx, rows) })
-		}
+		t.settle(sh)
 	}
 	return view(shards, func(states []storage.GroupState) error {
 		t.readers = map[int]storage.Reader{}
@@ -208,6 +219,12 @@ func (t *tree) viewSettled(shards []*shard, read func() error) error {
 		}
 		return read()
 	})
+}
+
+func (t *tree) settle(sh *shard) {
+	if rows := t.unsettled[sh.group.ID]; len(rows) > 0 {
+		sh.Do(func(tx storage.Tx) { data.WriteRows(tx, rows) })
+	}
 }
 
 // reader gives the group that has an inode.
@@ -227,12 +244,15 @@ func (t *tree) addChildren(ctx context.Context, depth int) error {
 		if err = cmp.Or(err, ctx.Err()); err != nil {
 			return err
 		}
-		for name, entry := range data.Children(rd, dir.ino) {
+		err = t.eachChild(ctx, rd, dir, func(name string, entry *command.DataDentry) {
 			if name == "" || name == "." || name == ".." || strings.Contains(name, "/") {
 				t.fail(dir.names[0], fmt.Sprintf("lacks its entry %q, which is not a valid name", name))
-				continue
+				return
 			}
 			t.add(entry, path.Join(dir.names[0], name), depth+1)
+		})
+		if err != nil {
+			return err
 		}
 	}
 	return nil

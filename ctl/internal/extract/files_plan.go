@@ -122,7 +122,10 @@ func (w *writer) locate(ctx context.Context, wanted *merge, located *sorter) err
 	if !wanted.more() {
 		return wanted.err
 	}
-	err := w.backup.Places(ctx, func(id file.BlockID, at backup.Place) error {
+	needs := func(below *file.BlockID) bool {
+		return wanted.more() && (below == nil || wanted.peek().Block.Compare(*below) < 0)
+	}
+	err := w.backup.SomePlaces(ctx, needs, func(id file.BlockID, at backup.Place) error {
 		for wanted.more() && wanted.peek().Block.Compare(id) < 0 {
 			w.lack(wanted.take())
 		}

@@ -35,6 +35,8 @@ type Result struct {
 	FailedFiles []Failure `json:"failed_files,omitempty"`
 	// SalvagedFiles have holes in place of missing or damaged blocks.
 	SalvagedFiles []Salvaged `json:"salvaged_files,omitempty"`
+	// Lost names what else is missing, or is not as it was, because rows of the backup are damaged.
+	Lost []Failure `json:"lost,omitempty"`
 }
 
 func (r *Result) note(format string, args ...any) {
@@ -49,6 +51,10 @@ type Source struct {
 	scratch *scratchDir
 	made    int
 	open    []*shard
+
+	cached  *backup.Backup // nil for a live cut, which has no gaps
+	damaged map[dc.GroupID]*damagedGroup
+	lost    []Failure
 }
 
 // Open makes a scratch directory in tempDir, and removes those that killed runs have left.
@@ -61,7 +67,12 @@ func Open(b *backup.Backup, tempDir string, phase Phase) (*Source, error) {
 	if err != nil {
 		return nil, errors.Join(err, scratch.remove())
 	}
-	return &Source{backup: b, rows: b.Cached(cache, scratch.cacheBytes()).Rows, phase: phase, scratch: scratch}, nil
+	s := &Source{backup: b, phase: phase, scratch: scratch, damaged: map[dc.GroupID]*damagedGroup{}}
+	s.cached = b.Cached(cache, scratch.cacheBytes())
+	s.rows = func(ctx context.Context, g dc.GroupID, fn func(cut.Row) error) error {
+		return s.cached.SalvageRows(ctx, g, fn, func(error) error { return errGap })
+	}
+	return s, nil
 }
 
 // openOwnDir opens a directory that only this user can enter. name is relative to at, and path is for messages.
@@ -96,6 +107,7 @@ type shard struct {
 	*edit.Editor
 	group backup.Group
 	dir   string
+	gaps  storage.Gaps // of all its rows; none if the reading has ended before them
 }
 
 func (s *Source) closeShards() {
@@ -121,6 +133,24 @@ func machineRows(keep func(key []byte) bool) selection {
 
 var errPast = errors.New("no further row is needed")
 
+func (sel selection) of(all storage.RowSource, progress *backup.Progress) storage.RowSource {
+	return func(put func(key []byte, meta byte, value []byte) error) error {
+		err := all(func(key []byte, meta byte, value []byte) error {
+			progress.Done.Add(int64(len(key) + len(value)))
+			if sel.past != nil && sel.past(key) {
+				return errPast
+			} else if !sel.keep(key) {
+				return nil
+			}
+			return put(key, meta, value)
+		})
+		if err == errPast {
+			return nil
+		}
+		return err
+	}
+}
+
 // load streams the rows of groups into a shard each.
 func (s *Source) load(ctx context.Context, doing string, groups []backup.Group, rows selection) ([]*shard, error) {
 	progress, first := s.phase(doing), len(s.open)
@@ -128,24 +158,12 @@ func (s *Source) load(ctx context.Context, doing string, groups []backup.Group, 
 		progress.Total.Add(g.Rows.Bytes)
 	}
 	for _, g := range groups {
-		selected := func(put func(key []byte, meta byte, value []byte) error) error {
-			err := s.rows(ctx, g.ID, func(row cut.Row) error {
-				progress.Done.Add(int64(len(row.Key) + len(row.Value)))
-				if rows.past != nil && rows.past(row.Key) {
-					return errPast
-				} else if !rows.keep(row.Key) {
-					return nil
-				}
-				return put(row.Key, row.Meta, row.Value)
-			})
-			if err == errPast {
-				return nil
-			}
-			return err
-		}
 		s.made++
-		dir := filepath.Join(s.scratch.path, fmt.Sprint(s.made))
-		err := storage.Import(ctx, dir, storage.Mark{Index: g.Index, Term: g.Term}, g.Clock, selected)
+		dir, before := filepath.Join(s.scratch.path, fmt.Sprint(s.made)), progress.Done.Load()
+		gaps, err := s.importGroup(ctx, g, dir, func(all storage.RowSource) error {
+			progress.Done.Store(before)
+			return storage.Import(ctx, dir, storage.Mark{Index: g.Index, Term: g.Term}, g.Clock, rows.of(all, progress))
+		})
 		if err != nil {
 			return nil, adviseOnSpace(err)
 		}
@@ -153,7 +171,7 @@ func (s *Source) load(ctx context.Context, doing string, groups []backup.Group, 
 		if err != nil {
 			return nil, err
 		}
-		s.open = append(s.open, &shard{e, g, dir})
+		s.open = append(s.open, &shard{e, g, dir, gaps})
 	}
 	return slices.Clone(s.open[first:]), nil
 }
@@ -192,6 +210,9 @@ func (s *Source) descriptor(ctx context.Context, kind, name string) (d *command.
 		return nil, err
 	}
 	defer s.closeShards()
+	if len(shards) == 1 && len(shards[0].gaps) > 0 {
+		return s.salvageDescriptor(ctx, shards[0], kind, name)
+	}
 	err = view(shards, func(states []storage.GroupState) error {
 		for _, g := range states {
 			if found, ok := meta.Named(g, kind, name); ok {

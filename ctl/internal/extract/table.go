@@ -55,16 +55,14 @@ func (s *Source) Table(ctx context.Context, daemon restorepb.StagingClient, name
 			return t.configure(ctx, daemon, staged)
 		})
 	})
+	t.result.Lost = s.lost
 	return t.result, err
 }
 
 // loadGroups reads the table's home, its other groups, and those that have decided what it has open.
 func (t *table) loadGroups(ctx context.Context, d *command.MetaDescriptor) error {
 	for wanted := []uint64{d.Group}; ; {
-		groups := t.groups(func(g backup.Group) bool {
-			loaded := slices.ContainsFunc(t.shards, func(sh *shard) bool { return sh.group.ID == g.ID })
-			return !loaded && slices.Contains(wanted, uint64(g.ID))
-		})
+		groups := t.groups(func(g backup.Group) bool { return !t.loaded(g) && slices.Contains(wanted, uint64(g.ID)) })
 		if len(groups) == 0 {
 			break
 		}
@@ -73,6 +71,9 @@ func (t *table) loadGroups(ctx context.Context, d *command.MetaDescriptor) error
 			return err
 		}
 		t.shards = append(t.shards, shards...)
+		if err := t.salvage(ctx, d); err != nil {
+			return err
+		}
 		err = view(shards, func(states []storage.GroupState) (err error) {
 			if t.settings == nil {
 				if t.settings, err = kv.HomeRecord(states[0], t.id); err != nil {
@@ -91,6 +92,9 @@ func (t *table) loadGroups(ctx context.Context, d *command.MetaDescriptor) error
 	}
 	if t.settings == nil {
 		return t.inconsistent("it lacks the group of table %s", d.Name)
+	}
+	if err := t.acceptLosses(ctx); err != nil {
+		return err
 	}
 	for i, sh := range t.shards {
 		err := view(slices.Concat(t.shards[:i], t.shards[i+1:]), func(others []storage.GroupState) error {

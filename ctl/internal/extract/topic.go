@@ -25,6 +25,7 @@ type topicCopy struct {
 	*Source
 	daemon   restorepb.StagingClient
 	id       uint64
+	name     string
 	settings *command.TopicSettings
 	// states are all topic groups without their segments, and homes has that of each partition.
 	states, homes []storage.GroupState
@@ -47,7 +48,10 @@ func (s *Source) Topic(ctx context.Context, daemon restorepb.StagingClient, name
 	if err != nil {
 		return Result{}, err
 	}
-	t := &topicCopy{Source: s, daemon: daemon, id: d.Id, result: Result{Kind: dc.KindTopic}}
+	if err := s.salvageTopic(ctx, d, shards); err != nil {
+		return Result{}, err
+	}
+	t := &topicCopy{Source: s, daemon: daemon, id: d.Id, name: name, result: Result{Kind: dc.KindTopic}}
 	err = view(shards, func(states []storage.GroupState) error {
 		if err := t.describe(d, states); err != nil {
 			return err
@@ -64,6 +68,7 @@ func (s *Source) Topic(ctx context.Context, daemon restorepb.StagingClient, name
 			return t.configure(ctx, staged)
 		})
 	})
+	t.result.Lost = s.lost
 	return t.result, err
 }
 
@@ -141,7 +146,7 @@ func (t *topicCopy) addLogs(ctx context.Context) error {
 		progress.Total.Store(int64(bytes))
 		err = shards[0].Shard.View(func(rd storage.Reader) error {
 			for n, p := range partitions {
-				if err := t.addPartition(ctx, rd, n, p, progress); err != nil {
+				if err := t.addPartition(ctx, rd, shards[0].gaps, n, p, progress); err != nil {
 					return err
 				}
 			}
@@ -156,7 +161,8 @@ func (t *topicCopy) addLogs(ctx context.Context) error {
 
 // addPartition copies a partition. Its messages get offsets from 0 without gaps, and the consumer groups follow them.
 func (t *topicCopy) addPartition(
-	ctx context.Context, segments storage.Reader, n uint32, p *topic.Partition, progress *backup.Progress,
+	ctx context.Context, segments storage.Reader, gaps storage.Gaps, n uint32, p *topic.Partition,
+	progress *backup.Progress,
 ) error {
 	var ahead []*command.TopicOffset // that still have their old numbers
 	for _, g := range t.consumers {
@@ -165,37 +171,55 @@ func (t *topicCopy) addPartition(
 	ahead = slices.DeleteFunc(ahead, func(o *command.TopicOffset) bool { return o.Partition != n || o.Offset < 0 })
 	slices.SortFunc(ahead, func(a, b *command.TopicOffset) int { return cmp.Compare(a.Offset, b.Offset) })
 	var count, deleted uint64
-	for _, log := range []*topic.Log{&p.Clean, &p.Head} {
-		for r := range log.Records(segments, func(topic.Mark) bool { return false }) {
-			part := &command.TopicPart{Partition: n, Batch: r.Batch}
-			err := t.addBatch(ctx, part, r.Offset, func(m *message.Message) bool {
-				if m.Offset < p.First {
-					deleted++
-					return false
-				}
-				for ; len(ahead) > 0 && uint64(ahead[0].Offset) <= m.Offset; ahead = ahead[1:] {
-					ahead[0].Offset = int64(count)
-				}
-				count++
-				// In a log of JSON the timestamp is part of the line.
-				if m.UsesLogTime() && r.Framing != message.JSON {
-					m.TimestampMs = int64(r.TimeMs)
-				}
-				return true
-			})
-			if err != nil {
-				return err
+	lost, err := eachRecord(segments, gaps, n, p, func(r *topic.Record) error {
+		defer progress.Done.Add(int64(len(r.Batch)))
+		part := &command.TopicPart{Partition: n, Batch: r.Batch}
+		return t.addBatch(ctx, part, r.Offset, func(m *message.Message) bool {
+			if m.Offset < p.First {
+				deleted++
+				return false
 			}
-			progress.Done.Add(int64(len(r.Batch)))
-		}
+			for ; len(ahead) > 0 && uint64(ahead[0].Offset) <= m.Offset; ahead = ahead[1:] {
+				ahead[0].Offset = int64(count)
+			}
+			count++
+			// In a log of JSON the timestamp is part of the line.
+			if m.UsesLogTime() && r.Framing != message.JSON {
+				m.TimestampMs = int64(r.TimeMs)
+			}
+			return true
+		})
+	})
+	if err != nil {
+		return err
 	}
 	for _, o := range ahead {
 		o.Offset = int64(count)
 	}
-	if t.renumbered = t.renumbered || count != p.Next(); count+deleted != p.Messages() {
+	if t.renumbered = t.renumbered || count != p.Next(); lost != "" {
+		t.reportLoss(pathOf(dc.KindTopic, t.name), lost)
+		return t.acceptLosses(ctx)
+	} else if count+deleted != p.Messages() && !p.Damaged(gaps) {
 		return t.inconsistent("partition %d has %d of its %d messages", n, count, p.Messages())
 	}
 	return nil
+}
+
+// eachRecord calls each with the records of a partition, and returns what to tell the user of those that are lost.
+func eachRecord(
+	segments storage.Reader, gaps storage.Gaps, n uint32, p *topic.Partition, each func(*topic.Record) error,
+) (lost string, _ error) {
+	if p.Damaged(gaps) {
+		return p.Surviving(segments, n, each)
+	}
+	for _, log := range []*topic.Log{&p.Clean, &p.Head} {
+		for r := range log.Records(segments, func(topic.Mark) bool { return false }) {
+			if err := each(r); err != nil {
+				return "", err
+			}
+		}
+	}
+	return "", nil
 }
 
 // addWaiting copies the messages that were delayed, or on their way to a partition.
