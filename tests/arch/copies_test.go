@@ -35,6 +35,8 @@ var allowedCopies = map[string]string{
 
 	"ctl/internal/slurm/request.go: a table of size units": "its k and M are short options of sbatch",
 
+	"storage/machine/internal/rowkinds/tables.go: a table of size units": "its K and M are kinds of rows",
+
 	"scheduler/jobspec/docker.go: a table of size units":     "the kernel reads the size of a tmpfs",
 	"scheduler/jobspec/submission.go: a table of size units": "it tells what release 0.11 reads",
 	"scheduler/jobspec/submission.go: a parser of durations": "it tells what release 0.11 reads",
