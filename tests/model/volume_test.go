@@ -54,8 +54,29 @@ func startVolume(w *world) workload {
 			w.await("volume", func() error { _, err := unpolled.ReadFile(w.mount(1) + "/jobs/volume/wait"); return err })
 			check(w.mount(1))
 		},
-		checkRestored: func(mount string, _ span) { check(mount) },
+		checkRestored: func(mount string, _ span) {
+			check(mount)
+			resumeVolume(w, mount, log)
+			check(mount)
+		},
 	}
+}
+
+// resumeVolume resumes the job in a restored cluster, where a task must get the volume that an old node has held.
+func resumeVolume(w *world, mount, log string) {
+	var before string
+	w.await("volume", func() (err error) { before, err = readFile(mount + log); return err })
+	w.await("volume", func() error {
+		return writeFile(fmt.Sprintf("%s/nodes/n%d/ctl", mount, restoredNode), 0, "label faults=yes\n")
+	})
+	w.await("volume", func() error { return writeFile(mount+"/jobs/volume/ctl", 0, "resume\n") })
+	w.await("volume", func() error {
+		text, err := readFile(mount + log)
+		if err == nil && text == before {
+			return fmt.Errorf("no holder has written since the restore: %w", errNotYet)
+		}
+		return err
+	})
 }
 
 // checkHolders requires that no holder has changed anything after its successor.
