@@ -143,12 +143,18 @@ func restoreNode(ctx context.Context, args []string, stdout, stderr io.Writer) (
 	return nil
 }
 
+// scheduleJob runs the scheduled backups. It can never work in another cluster.
+const scheduleJob = "backup-schedule"
+
 func reportRestored(w io.Writer, result restore.Result) {
 	fmt.Fprintf(w, "revisions and fencing tokens continue above %d\n", result.Floor)
-	if len(result.StoppedJobs) > 0 {
-		fmt.Fprintf(w, "these jobs are stopped until you run \"dcctl job start NAME\": %s\n",
-			strings.Join(result.StoppedJobs, " "))
-		fmt.Fprintln(w, `"dcctl job start --restored" starts them all, in order`)
+	jobs := slices.DeleteFunc(slices.Clone(result.StoppedJobs), func(name string) bool { return name == scheduleJob })
+	if len(jobs) > 0 {
+		fmt.Fprintf(w, "these jobs are stopped until you run \"dcctl job start NAME\": %s\n", strings.Join(jobs, " "))
+		fmt.Fprintln(w, `"dcctl job start --restored" resumes them all, in order, and repeats no finished task`)
+	}
+	if len(jobs) < len(result.StoppedJobs) {
+		fmt.Fprintln(w, `the new cluster makes no backups until you run "dcctl backup schedule DEST" with a new destination`)
 	}
 	if result.MissingBlocks > 0 {
 		fmt.Fprintf(w, "the backup lacks %d blocks; \"dcctl data check\" names their files, and "+
