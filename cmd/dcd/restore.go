@@ -175,8 +175,8 @@ func reportSalvaged(w io.Writer, result restore.Result, alternative string) {
 	if result.Losses == 0 {
 		fmt.Fprintln(w, ", but all that they held could be made again or is not restored anyway")
 	} else {
-		fmt.Fprintf(w, "; keep the %d lines above that begin with \"lost:\", since nothing else records them; %s\n",
-			result.Losses, alternative)
+		fmt.Fprintf(w, "; keep the lines above that begin with \"lost:\", since nothing else records them; %s\n",
+			alternative)
 	}
 	hasFiles := func(group string) bool { return strings.HasPrefix(group, dc.KindData) }
 	if slices.ContainsFunc(result.DamagedGroups, hasFiles) {

@@ -49,7 +49,8 @@ func (f facts) compare(t *testing.T, want facts, lost reports) {
 	var problems []string
 	for k, value := range want {
 		switch got, ok := f[k]; {
-		case !ok && lost[k.path] == "" && !below(k.path, "may lack", "snapshots"):
+		case !ok && strings.Contains(k.path, "/.dc/snapshots/") && below(k.path, "snapshots"):
+		case !ok && lost[k.path] == "" && !below(k.path, "may lack", "with keys"):
 			problems = append(problems, fmt.Sprintf("%q is missing and not named", k))
 		case ok && got != value && (k.detail != "" || lost[k.path] == "" && !below(k.path, "disabled")):
 			problems = append(problems, fmt.Sprintf("%q is wrong", k))

@@ -30,7 +30,10 @@ import (
 	"missingos/storage/machine/meta"
 )
 
-const recordings = "../../../tests/compat/testdata/"
+const (
+	recordings = "../../../tests/compat/testdata/"
+	spread     = "spread" // a backup in which tables, topics and files lie in several groups each
+)
 
 // A destination is a store in memory, with the identities for its backups.
 type destination struct {
@@ -113,11 +116,14 @@ func (d *destination) withoutRedundancy(t *testing.T) {
 // recorded returns the destination that a release has written.
 func recorded(t *testing.T, release string) *destination {
 	dir := t.TempDir()
-	archive := recordings + release + "/backup.tar.gz"
+	archive, key := recordings+release+"/backup.tar.gz", dir+"/key.txt"
+	if release == spread {
+		archive, key = "testdata/spread/backup.tar.gz", ""
+	}
 	if out, err := exec.Command("tar", "-xzf", archive, "-C", dir).CombinedOutput(); err != nil {
 		t.Fatalf("tar: %v: %s", err, out)
 	}
-	identities, err := backup.ReadIdentities(dir + "/key.txt")
+	identities, err := backup.ReadIdentities(key)
 	must(t, err)
 	from, err := store.Open(dir+"/backup", os.Getenv)
 	must(t, err)

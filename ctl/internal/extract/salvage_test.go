@@ -287,18 +287,22 @@ func TestDamageToAnyObjectCostsOnlyWhatIsNamed(t *testing.T) {
 	if testing.Short() {
 		t.Skip("restores hundreds of backups")
 	}
-	random, tr := seeded(t), newTrial(t, recorded(t, "0.15/cluster"))
-	middle := tr.earlier(func(_ dc.GroupID, i int, _ cut.Row) bool { return i%29 == 3 })
-	oldest := middle.earlier(func(_ dc.GroupID, i int, _ cut.Row) bool { return i%17 == 1 })
-	oldest.blocks = maps.Clone(tr.blocks)
-	maps.DeleteFunc(oldest.blocks, func(id file.BlockID, _ []byte) bool { return id.Seq%2 == 0 })
+	layered := func(t *testing.T, release string, encrypted bool) (*trial, *destination) {
+		tr := newTrial(t, recorded(t, release))
+		middle := tr.earlier(func(_ dc.GroupID, i int, _ cut.Row) bool { return i%29 == 3 })
+		oldest := middle.earlier(func(_ dc.GroupID, i int, _ cut.Row) bool { return i%17 == 1 })
+		oldest.blocks = maps.Clone(tr.blocks)
+		maps.DeleteFunc(oldest.blocks, func(id file.BlockID, _ []byte) bool { return id.Seq%2 == 0 })
+		return tr, backUp(t, encrypted, oldest, middle, tr.cluster)
+	}
 	t.Run("encrypted", func(t *testing.T) {
-		tr.damageEach(t, backUp(t, true, oldest, middle, tr.cluster), true, random)
+		tr, d := layered(t, "0.15/cluster", true)
+		tr.damageEach(t, d, true, seeded(t))
 	})
 	t.Run("plain without copies", func(t *testing.T) {
-		d := backUp(t, false, oldest, middle, tr.cluster)
+		tr, d := layered(t, spread, false)
 		d.withoutRedundancy(t)
-		tr.damageEach(t, d, os.Getenv("DC_LONG") == "1", random)
+		tr.damageEach(t, d, os.Getenv("DC_LONG") == "1", seeded(t))
 	})
 }
 
@@ -316,7 +320,7 @@ func TestTheBackupsOfReleasesAreSalvaged(t *testing.T) {
 
 // A frame holds rows of many kinds. To lose few, this test makes them a layer of their own.
 func TestEachKindOfRowCanBeLost(t *testing.T) {
-	for _, release := range []string{"0.15", "0.15/cluster"} {
+	for _, release := range []string{"0.15", "0.15/cluster", spread} {
 		whole := recorded(t, release)
 		random, tr := seeded(t), newTrial(t, whole)
 		for _, g := range tr.cut.Groups {

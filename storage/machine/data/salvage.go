@@ -166,9 +166,11 @@ func (s *salvage) dropSnapshots() {
 	s.step(func(p *edit.Pass) {
 		list := SnapshotList(p)
 		revision = max(revision, list.Revision, LoadCatalog(p).Revision, maxTag(p))
-		s.snapshotsDropped = s.snapshotsDropped || len(list.All) > 0 || len(Snapshots(p, 0)) > 0
+		for k := range p.Scan(prefix(key(kindVersion, 0))) {
+			revision = max(revision, tagIn(k))
+		}
 		for _, snapshot := range Snapshots(p, 0) {
-			if !file.HiddenSnapshot(string(snapshot.Name)) {
+			if revision = max(revision, snapshot.Id); !file.HiddenSnapshot(string(snapshot.Name)) {
 				s.report(path.Join(s.path(file.Ino(snapshot.Root)), controlName, "snapshots", string(snapshot.Name)),
 					"is dropped, because rows of snapshots are lost")
 			}
@@ -176,13 +178,17 @@ func (s *salvage) dropSnapshots() {
 		for _, v := range p.Scan(prefix(key(kindInode, 0))) {
 			in := &command.DataInode{}
 			decode("inode", v, in)
-			revision, s.snapshotsDropped = max(revision, in.SnapshotsRevision), s.snapshotsDropped || in.Snapshots
+			revision = max(revision, in.SnapshotsRevision)
 		}
 	})
 	if revision == 0 {
+		if s.touches(kindInode) && s.touches(kindCatalog) {
+			s.report("/dc/data", "may have lost snapshots")
+		}
 		return
 	}
 	s.snapshotsDropped, revision = true, revision+skippedRevisions
+	s.report("/dc/data", "has no snapshots any more, of any directory")
 	s.step(func(p *edit.Pass) {
 		for _, kind := range []byte{kindVersion, kindCatalog, kindListed} {
 			p.DeleteAll(prefix(key(kind, 0)))

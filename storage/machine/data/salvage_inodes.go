@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"iter"
+	"slices"
 	"strings"
 
 	"missingos/srv/dc/file"
@@ -95,6 +96,11 @@ func (s *salvage) checkInodes(p *edit.Pass) {
 				report(LostAttributes)
 			}
 			in.Capability = p.Has(xattrKey(ino, []byte(xattrCapability)))
+		}
+		if substituted && isDir(in) {
+			in.Snapshots = slices.ContainsFunc(Snapshots(s.passes[0], ino), func(snapshot *command.DataSnapshot) bool {
+				return !file.HiddenSnapshot(string(snapshot.Name))
+			})
 		}
 		if in.Snapshots && s.snapshotsDropped {
 			in.Snapshots = false

@@ -52,6 +52,7 @@ func SalvageRows(groups []edit.Group, topics map[uint64]edit.Named, floor uint64
 		}
 		if g.Gaps.Kinds(rowOutbox, rowInbox, rowTopic, rowGroup) {
 			edit.Over(groups, func(all []*edit.Pass) {
+				reportSharedGroups(all[i], all, topics, report)
 				g.Do(func(tx storage.Tx) { Recover(tx, g.ID, edit.States(all, g.ID), floor) })
 			})
 		}
@@ -66,6 +67,26 @@ func SalvageRows(groups []edit.Group, topics map[uint64]edit.Named, floor uint64
 		}
 		if g.Gaps.Kinds(rowTimer) {
 			salvageTimers(g, topics, report)
+		}
+	}
+}
+
+// reportSharedGroups names the consumer groups that a group has lost and another group of their topic has.
+func reportSharedGroups(p *edit.Pass, all []*edit.Pass, topics map[uint64]edit.Named, report edit.Report) {
+	for _, id := range slices.Sorted(maps.Keys(topics)) {
+		told := map[string]bool{}
+		for _, other := range all {
+			st, err := Stored(other, id)
+			if err != nil || !slices.Contains(st.Settings.Groups, uint64(p.ID)) {
+				continue
+			}
+			for name := range Groups(other, id, "") {
+				if !told[name] && p.Lost(groupKey(id, name)) {
+					told[name] = true
+					report(topics[id].Path, fmt.Sprintf("has lost where consumer group %q was in the partitions %v; "+
+						"create the group again if it is missing", name, Local(st.Settings, p.ID)))
+				}
+			}
 		}
 	}
 }
@@ -99,9 +120,15 @@ func (t salvagedTopic) salvage(home bool) {
 	}
 	t.countDelayed(st, partitions)
 	count := t.salvageGroups(emptied)
-	if count < st.ConsumerGroups {
+	switch {
+	case slices.ContainsFunc(st.Settings.Groups, func(g uint64) bool { return g != uint64(t.ID) }):
+		// reportSharedGroups has named those that some group still has.
+		if home && count < st.ConsumerGroups {
+			t.report("may have lost consumer groups")
+		}
+	case count < st.ConsumerGroups:
 		t.report(fmt.Sprintf("has lost %d consumer groups", st.ConsumerGroups-count))
-	} else if t.Lost(key(rowTopic, t.id)) && t.Gaps.Under(key(rowGroup, t.id)) {
+	case t.Lost(key(rowTopic, t.id)) && t.Gaps.Under(key(rowGroup, t.id)):
 		t.report("may have lost consumer groups")
 	}
 	st.ConsumerGroups = count
@@ -165,6 +192,13 @@ func (t salvagedTopic) salvageGroups(emptied map[uint32]bool) (count uint64) {
 // salvageOutboxes puts a command without an effect in the place of each lost entry, since their numbers have no gaps.
 func salvageOutboxes(p *edit.Pass, all []*edit.Pass, topics map[uint64]edit.Named, report edit.Report) {
 	nothing := codec.Encode(&command.TopicCommand{Op: &command.TopicCommand_Tick{Tick: true}})
+	told := map[[2]string]bool{}
+	once := func(subject, problem string) {
+		if !told[[2]string{subject, problem}] {
+			told[[2]string{subject, problem}] = true
+			report(subject, problem)
+		}
+	}
 	for _, other := range all {
 		if other == p {
 			continue
@@ -198,11 +232,11 @@ func salvageOutboxes(p *edit.Pass, all []*edit.Pass, topics map[uint64]edit.Name
 				continue
 			}
 			if lost && (o.next > 0 || slices.Contains(st.Settings.Groups, uint64(p.ID))) {
-				report(topics[id].Path,
+				once(topics[id].Path,
 					"may lack messages that were on their way to a partition at the time of the backup")
 			}
 			if repeats && slices.Contains(st.Settings.Groups, uint64(p.ID)) {
-				report(topics[id].Path,
+				once(topics[id].Path,
 					"may repeat messages that were on their way to a partition at the time of the backup")
 			}
 		}
