@@ -65,6 +65,11 @@ func (j *Jobs) Plan(ctx context.Context, spec []byte) (string, error) {
 
 // Control does a verb.
 func (j *Jobs) Control(ctx context.Context, c *work.Control) error {
+	if c.GetVerb() == work.Control_RESUME { // a leader of 0.15 would propose it, and the replicas would differ
+		if err := j.c.cfg.Formats.Check(dc.Format016); err != nil {
+			return err
+		}
+	}
 	_, err := callJobs(ctx, j, j.c.Mutate, dcpb.JobsClient.Control, func(h *dcpb.Header) *dcpb.JobsControlRequest {
 		return &dcpb.JobsControlRequest{Header: h, Control: c}
 	})

@@ -15,6 +15,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
 	"missingos/srv/job"
@@ -247,6 +248,15 @@ func TestFinishedTasksDoNotRunAgainAfterARestore(t *testing.T) {
 			c.t.Errorf("%d tasks have started, and the job is %v; want only the one that had not begun", now-started, j)
 		}
 	})
+}
+
+func TestResumeIsNotSentBeforeTheUpgradeIsFinalized(t *testing.T) {
+	closed := dc.Formats{}.With(dc.Format016, func() error { return dc.Unsupported })
+	c := client.New(client.Config{Formats: closed}) // it has no connections, so it can ask no leader
+	err := client.NewJobs(c).Control(t.Context(), &work.Control{Job: 1, Verb: work.Control_RESUME})
+	if !errors.Is(err, dc.Unsupported) {
+		t.Errorf("got %v, want the refusal of the gate", err)
+	}
 }
 
 func TestResumedJobsWaitAgain(t *testing.T) {

@@ -171,7 +171,7 @@ func (j *openJob) recount(tasks []*work.Task) {
 		case t.Version != j.Effective:
 		case t.State == work.Task_STOPPED:
 			j.Stopped++
-		case t.State == work.Task_PENDING && t.Reason == RestoreReason && once:
+		case t.State == work.Task_PENDING && once && wasInterrupted(t):
 			lost = append(lost, proto.CloneOf(t))
 		}
 	}
@@ -188,6 +188,12 @@ func (j *openJob) recount(tasks []*work.Task) {
 	if len(lost) > 0 && shape.Together {
 		j.stop(false, j.Reason)
 	}
+}
+
+// wasInterrupted tells whether a restore has ended the last attempt of a pending task that may not be requeued. One that
+// was being evicted has kept the reason of that, and would have failed if it had ended by itself.
+func wasInterrupted(t *work.Task) bool {
+	return t.Reason == RestoreReason || t.Attempt > 0 && (t.Cause == work.Task_MOVED || t.Cause == work.Task_PREEMPTED)
 }
 
 // awaitAgain is await for jobs that are known by their ids.
