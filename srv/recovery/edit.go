@@ -62,7 +62,7 @@ func (p *Plan) edit(ctx context.Context) error {
 			p.change(g, func(tx storage.Tx) {
 				job.Recover(tx, floor)
 				p.recordVolumes(tx)
-				p.recordDoubtfulVolumes(tx, floor)
+				p.recordDoubtfulVolumes(tx, floor, g.outcome)
 			})
 		case dc.KindTopic:
 			g.holds = heldBy(g, topics)

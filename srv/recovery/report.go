@@ -44,10 +44,12 @@ type Report struct {
 	DisputedVolumes []string `json:"disputed_volumes,omitempty"`
 	// UnownedVolumes are directories that may also belong to a lost job of root.
 	UnownedVolumes []string `json:"unowned_volumes,omitempty"`
-	// UnaskedWorkers and UnaskedMembers may have local volumes whose records are lost. If there are any, no local volume
-	// is created until an administrator allows it.
+	// UnaskedWorkers and UnaskedMembers may have local volumes whose records are lost.
 	UnaskedWorkers []string `json:"unasked_workers,omitempty"`
 	UnaskedMembers []string `json:"unasked_members,omitempty"`
+	// VolumesHeld says that no local volume is created until an administrator allows it, because those nodes or the
+	// lost ones may have had some whose records are lost.
+	VolumesHeld bool `json:"volumes_held,omitempty"`
 }
 
 // A Node is a survivor or a lost node.
@@ -144,12 +146,11 @@ func (r *Report) printDoubtfulVolumes(w io.Writer) {
 		r.DisputedVolumes, shownPaths, printable)
 	section(w, "Local volumes that may be root's; a job of root with that name fails until you move or remove them",
 		r.UnownedVolumes, shownPaths, printable)
-	unasked := slices.Concat(r.UnaskedWorkers, r.UnaskedMembers)
-	section(w, "Nodes that have not listed their local volumes, and may have some without a record",
-		unasked, shownPaths, printable)
-	if len(unasked) > 0 {
-		fmt.Fprintf(w, "Start them before you recover, if you can. Otherwise no local volume is created until you run: "+
-			"dcctl volume rm %s/0/%s\n", work.RecoveryHold.Job, work.RecoveryHold.Name)
+	section(w, "Nodes that have not listed their local volumes; start them before you recover, if you can",
+		slices.Concat(r.UnaskedWorkers, r.UnaskedMembers), shownPaths, printable)
+	if r.VolumesHeld {
+		fmt.Fprintf(w, "\nRecords of local volumes may be lost, so a task whose volume has none will wait. "+
+			"To give such tasks empty ones, run: dcctl volume rm %s/0/%s\n", work.RecoveryHold.Job, work.RecoveryHold.Name)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
@@ -71,17 +72,30 @@ func (p *Plan) askWorker(ctx context.Context, rec *dcpb.MetaMapNode) *recoverypb
 }
 
 // recordDoubtfulVolumes follows recordVolumes. Later records get ids above floor.
-func (p *Plan) recordDoubtfulVolumes(tx storage.Tx, floor uint64) {
-	var believed, standIns []*work.LocalVolume
+func (p *Plan) recordDoubtfulVolumes(tx storage.Tx, floor uint64, jobs Outcome) {
+	var claimed, standIns []*work.LocalVolume
+	nodesOf := map[work.LocalKey][]uint64{} // that have a directory of a volume
 	for _, rec := range p.known.Nodes {
-		survey := p.workers[dc.NodeID(rec.Id)]
-		if survey != nil {
-			believed = append(believed, p.believe(tx, volumesOf(tx, rec, survey), floor-standInIDs)...)
-		} else if m := p.members[dc.NodeID(rec.Id)]; m != nil {
+		survey, isWorker := p.workers[dc.NodeID(rec.Id)]
+		if m := p.members[dc.NodeID(rec.Id)]; m != nil {
 			survey = m.survey
+		} else if !isWorker {
+			continue
 		}
-		standIns = append(standIns, p.standInsForRoot(tx, rec, survey.GetUnlabelledVolumes())...)
-		if dc.NodeID(rec.Id) == p.self && len(p.Report.UnaskedWorkers)+len(p.Report.UnaskedMembers) > 0 {
+		for _, v := range volumesOf(tx, rec, survey) {
+			if nodesOf[v.Key()] = append(nodesOf[v.Key()], v.Node); isWorker {
+				claimed = append(claimed, v)
+			}
+		}
+		standIns = append(standIns, p.standInsForRoot(tx, rec, survey.UnlabelledVolumes)...)
+	}
+	believed := p.believe(tx, claimed, nodesOf, floor-standInIDs)
+
+	r := &p.Report
+	r.VolumesHeld = len(r.UnaskedWorkers)+len(r.UnaskedMembers)+len(r.DisputedVolumes) > 0 ||
+		len(p.lost) > 0 && (jobs == Lost || len(nodesOf) > 0 || usesLocalVolumes(tx))
+	for _, rec := range p.known.Nodes {
+		if dc.NodeID(rec.Id) == p.self && r.VolumesHeld {
 			hold := &work.LocalVolume{
 				JobName: work.RecoveryHold.Job, Name: work.RecoveryHold.Name, ByRoot: true, Node: rec.Id, NodeName: rec.Name,
 			}
@@ -98,14 +112,34 @@ func (p *Plan) recordDoubtfulVolumes(tx storage.Tx, floor uint64) {
 	job.RecoverVolumes(tx, standIns)
 }
 
-// believe returns those of a worker's volumes that may get a record. A worker could claim any user's volume, so its word
-// does not count against a volume that has files on another node.
-func (p *Plan) believe(jobs storage.Reader, claimed []*work.LocalVolume, maxID uint64) (believed []*work.LocalVolume) {
+// usesLocalVolumes tells whether the jobs group has a record of one, or a live job that wants one.
+func usesLocalVolumes(jobs storage.Reader) bool {
+	for change := range job.Live(jobs) {
+		if len(change.Locals) > 0 {
+			return true
+		}
+		for _, v := range change.Versions {
+			if spec, err := jobspec.ParseKept(v.GetSpec(), v.GetSbatch()); err == nil && spec.HasLocalVolume() {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// believe returns those of the workers' volumes that may get a record. A worker could claim any user's volume, so its
+// word does not count against a record or a directory on another node.
+func (p *Plan) believe(
+	jobs storage.Reader, claimed []*work.LocalVolume, nodesOf map[work.LocalKey][]uint64, maxID uint64,
+) (believed []*work.LocalVolume) {
 	for _, v := range claimed {
 		was := job.RecordedVolume(jobs, v)
+		elsewhere := func(node uint64) bool { return node != v.Node }
 		switch {
 		case !wellFormed(v) || v.Id > maxID: // no daemon has made it
-		case was != nil && was.Node != v.Node && was.State != work.LocalVolume_NEW:
+		case was.GetNode() == v.Node:
+			believed = append(believed, v)
+		case was != nil || slices.ContainsFunc(nodesOf[v.Key()], elsewhere):
 			p.Report.DisputedVolumes = append(p.Report.DisputedVolumes, directoryOf(v))
 		default:
 			believed = append(believed, v)

@@ -28,14 +28,18 @@ func recoverVolumes(
 		known: &dcpb.MetaMap{Nodes: nodes},
 	}
 	for _, rec := range more {
-		p.members[dc.NodeID(rec.Id)] = &member{survey: &recoverypb.SurveyReply{}}
+		if rec.Name == "lost" {
+			p.lost = map[dc.NodeID]*Node{dc.NodeID(rec.Id): {}}
+		} else {
+			p.members[dc.NodeID(rec.Id)] = &member{survey: &recoverypb.SurveyReply{}}
+		}
 	}
 	if worker != nil {
 		p.workers[2] = worker
 	}
 	storage.Changes(newReader(t.Context(), &group{}, nil), 0, func(tx storage.Tx) {
 		p.recordVolumes(tx)
-		p.recordDoubtfulVolumes(tx, testFloor)
+		p.recordDoubtfulVolumes(tx, testFloor, MayLoseWrites)
 		check(tx, p.Report)
 	})
 }
@@ -52,7 +56,7 @@ func TestAWorkersWordMakesARecordButReplacesNone(t *testing.T) {
 	}}
 	recoverVolumes(t, survivor, worker, nil, func(r storage.Reader, report Report) {
 		if !slices.Equal(report.WorkersVolumes, []string{"own/0/v@7 on w"}) ||
-			!slices.Equal(report.DisputedVolumes, []string{"volumes/9.* on w"}) || isHeld(r) {
+			!slices.Equal(report.DisputedVolumes, []string{"volumes/9.* on w"}) || !isHeld(r) {
 			t.Errorf("%+v; held: %t", report, isHeld(r))
 		}
 		own, db := job.RecordedVolume(r, volume(0, 7, "own")), job.RecordedVolume(r, volume(0, 0, "db"))
@@ -75,6 +79,22 @@ func TestANodeThatListsNoVolumesHoldsNewOnesBack(t *testing.T) {
 			t.Errorf("with a survivor of 0.14: %+v; held: %t", report, isHeld(r))
 		}
 	})
+}
+
+func TestLostNodesHoldNewVolumesBackInAClusterThatHasSome(t *testing.T) {
+	none, some := &recoverypb.SurveyReply{}, &recoverypb.SurveyReply{Volumes: []*work.LocalVolume{volume(5, 0, "db")}}
+	lost := []*dcpb.MetaMapNode{{Id: 3, Name: "lost"}}
+	for _, c := range []struct {
+		own  *recoverypb.SurveyReply
+		more []*dcpb.MetaMapNode
+		held bool
+	}{{some, lost, true}, {none, lost, false}, {some, nil, false}} {
+		recoverVolumes(t, c.own, none, c.more, func(r storage.Reader, report Report) {
+			if isHeld(r) != c.held || report.VolumesHeld != c.held {
+				t.Errorf("with %v and %v: %+v; held: %t", c.own, c.more, report, isHeld(r))
+			}
+		})
+	}
 }
 
 func TestAVolumeWithoutALabelOrAJobMayBeRoots(t *testing.T) {

@@ -10,13 +10,13 @@ type LocalKey struct {
 	Name  string
 }
 
-// RecoveryHold is the key of a record that stands for the local volumes of the nodes that a recovery could not ask. While
+// RecoveryHold is the key of a record that stands for the local volumes whose records a recovery may have lost. While
 // it exists no local volume is created, since it might take the place of one of those. No job can have its name.
 var RecoveryHold = LocalKey{Job: ".recovery", Name: "hold"}
 
 // HeldBack says why a task does not get the volume k while [RecoveryHold] exists.
 func (k LocalKey) HeldBack() string {
-	return fmt.Sprintf("its local volume %s/%d/%s has no record, and may be on a node that `dcd recover` could not ask; "+
+	return fmt.Sprintf("its local volume %s/%d/%s has no record, but `dcd recover` may have lost one; "+
 		"root allows new, empty volumes with `dcctl volume rm %s/0/%s`",
 		k.Job, k.Index, k.Name, RecoveryHold.Job, RecoveryHold.Name)
 }

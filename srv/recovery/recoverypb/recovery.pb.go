@@ -9,14 +9,13 @@
 package recoverypb
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	work "missingos/srv/dc/work"
 	dcpb "missingos/srv/dcpb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -1063,31 +1062,28 @@ func file_recovery_proto_rawDescGZIP() []byte {
 	return file_recovery_proto_rawDescData
 }
 
-var (
-	file_recovery_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
-	file_recovery_proto_goTypes  = []any{
-		(*Record)(nil),              // 0: dc.recovery.v1.Record
-		(*Position)(nil),            // 1: dc.recovery.v1.Position
-		(*Voter)(nil),               // 2: dc.recovery.v1.Voter
-		(*Replica)(nil),             // 3: dc.recovery.v1.Replica
-		(*SurveyRequest)(nil),       // 4: dc.recovery.v1.SurveyRequest
-		(*SurveyReply)(nil),         // 5: dc.recovery.v1.SurveyReply
-		(*Row)(nil),                 // 6: dc.recovery.v1.Row
-		(*ReadRequest)(nil),         // 7: dc.recovery.v1.ReadRequest
-		(*ReadReply)(nil),           // 8: dc.recovery.v1.ReadReply
-		(*ShutOutRequest)(nil),      // 9: dc.recovery.v1.ShutOutRequest
-		(*ShutOutReply)(nil),        // 10: dc.recovery.v1.ShutOutReply
-		(*ForceRequest)(nil),        // 11: dc.recovery.v1.ForceRequest
-		(*MetaChange)(nil),          // 12: dc.recovery.v1.MetaChange
-		(*ForceReply)(nil),          // 13: dc.recovery.v1.ForceReply
-		(*dcpb.Header)(nil),         // 14: dc.v1.Header
-		(*dcpb.MetaMap)(nil),        // 15: dc.v1.MetaMap
-		(*dcpb.AuthRules)(nil),      // 16: dc.v1.AuthRules
-		(*work.LocalVolume)(nil),    // 17: dc.work.v1.LocalVolume
-		(*dcpb.MetaDescriptor)(nil), // 18: dc.v1.MetaDescriptor
-	}
-)
-
+var file_recovery_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_recovery_proto_goTypes = []any{
+	(*Record)(nil),              // 0: dc.recovery.v1.Record
+	(*Position)(nil),            // 1: dc.recovery.v1.Position
+	(*Voter)(nil),               // 2: dc.recovery.v1.Voter
+	(*Replica)(nil),             // 3: dc.recovery.v1.Replica
+	(*SurveyRequest)(nil),       // 4: dc.recovery.v1.SurveyRequest
+	(*SurveyReply)(nil),         // 5: dc.recovery.v1.SurveyReply
+	(*Row)(nil),                 // 6: dc.recovery.v1.Row
+	(*ReadRequest)(nil),         // 7: dc.recovery.v1.ReadRequest
+	(*ReadReply)(nil),           // 8: dc.recovery.v1.ReadReply
+	(*ShutOutRequest)(nil),      // 9: dc.recovery.v1.ShutOutRequest
+	(*ShutOutReply)(nil),        // 10: dc.recovery.v1.ShutOutReply
+	(*ForceRequest)(nil),        // 11: dc.recovery.v1.ForceRequest
+	(*MetaChange)(nil),          // 12: dc.recovery.v1.MetaChange
+	(*ForceReply)(nil),          // 13: dc.recovery.v1.ForceReply
+	(*dcpb.Header)(nil),         // 14: dc.v1.Header
+	(*dcpb.MetaMap)(nil),        // 15: dc.v1.MetaMap
+	(*dcpb.AuthRules)(nil),      // 16: dc.v1.AuthRules
+	(*work.LocalVolume)(nil),    // 17: dc.work.v1.LocalVolume
+	(*dcpb.MetaDescriptor)(nil), // 18: dc.v1.MetaDescriptor
+}
 var file_recovery_proto_depIdxs = []int32{
 	2,  // 0: dc.recovery.v1.Replica.id:type_name -> dc.recovery.v1.Voter
 	1,  // 1: dc.recovery.v1.Replica.last:type_name -> dc.recovery.v1.Position

@@ -76,7 +76,7 @@ func (b *set) checkLocalVolumes(ctx context.Context, n dc.NodeID) error {
 			return err
 		}
 		for _, v := range page {
-			if dc.NodeID(v.Node) == n && v.State == work.LocalVolume_MADE {
+			if dc.NodeID(v.Node) == n && v.State == work.LocalVolume_MADE && v.Key() != work.RecoveryHold {
 				return dc.Errorf(dc.Busy, "", "", "it has the only copy of the local volume %s: save what you need of "+
 					"its volumes, and remove them with `dcctl volume rm`. %s", v.Label(0), forceRemoval)
 			}
