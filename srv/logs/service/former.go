@@ -3,6 +3,8 @@ package service
 import (
 	"cmp"
 	"context"
+	"fmt"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -17,8 +19,12 @@ import (
 // This file finds the lines of former nodes: those that were removed, and those of the cluster from whose backup this
 // one was restored (docs/design/log.md#removed-nodes).
 
-// keysAhead is how far the keys of a former node may be beyond the time at which another node took its name.
-const keysAhead = 10 * time.Minute
+const (
+	// keysAhead is how far the keys of a node may be from the cluster's time.
+	keysAhead = 10 * time.Minute
+	// maxFormerNodes bounds the former nodes whose lines one file or query of the log shows.
+	maxFormerNodes = 256
+)
 
 // A membership differs after any node has joined or left, since ids only grow.
 type membership struct {
@@ -39,44 +45,75 @@ type formerName struct {
 	age     time.Duration // of the retention
 }
 
-// formerCache has the names that were found to have no lines of a former node. None can appear later.
+// formerCache has the last key of the former nodes' lines under each name that was looked at, or 0 if there are none.
+// None can be added later, so most names need not be listed again.
 type formerCache struct {
-	mu    sync.Mutex
-	empty map[formerName]bool // it is replaced, never changed
+	mu   sync.Mutex
+	last map[formerName]int64 // it is replaced, never changed
 }
 
-// formerSpans gives the lines of former nodes, under one name or with "" under all. present are the members' spans.
-func (s *Service) formerSpans(ctx context.Context, node string, present []span) (spans []span, notes []note) {
+// formerSpans gives the lines of former nodes that may pass a filter. present are the members' spans.
+func (s *Service) formerSpans(ctx context.Context, f logs.Filter, present []span) (spans []span, notes []note) {
 	ctx, cancel := context.WithTimeout(ctx, firstTimeout)
 	defer cancel()
-	former, err := s.formerNames(ctx, node, present)
+	names, err := s.formerNames(ctx, f.Node, present)
 	s.former.mu.Lock()
-	wasEmpty := s.former.empty
+	known := s.former.last
 	s.former.mu.Unlock()
+	floor := max(store.Floor(s.retention(), s.store.Now()), 0)
+	if f.Since.Unix() > 0 {
+		floor = max(floor, f.Since.Add(-keysAhead).UnixNano())
+	}
+	wanted, last := selectFormer(names, known, floor)
+	if len(wanted) > maxFormerNodes && !s.isAudit() {
+		notes = append(notes, note{Text: fmt.Sprintf("the lines of up to %d more removed nodes are left out; "+
+			"give a later since, or name the node", len(wanted)-maxFormerNodes)})
+		wanted = wanted[:maxFormerNodes]
+	}
 
-	found, failures := make([]span, len(former)), make([]error, len(former))
-	inParallel(len(former), func(i int) {
-		if !wasEmpty[former[i]] {
-			found[i], failures[i] = s.spanBefore(ctx, former[i])
-		}
-	})
-	empty := map[formerName]bool{}
+	found, failures := make([]span, len(wanted)), make([]error, len(wanted))
+	inParallel(len(wanted), func(i int) { found[i], failures[i] = s.spanBefore(ctx, wanted[i]) })
 	for i, sp := range found {
 		if sp.after < sp.upTo {
 			spans = append(spans, sp)
-		} else if failures[i] == nil {
-			empty[former[i]] = true
+		} else {
+			sp.upTo = 0
+		}
+		if failures[i] == nil {
+			last[wanted[i]] = sp.upTo
 		}
 	}
-	if node == "" && err == nil {
+	if f.Node == "" && err == nil {
 		s.former.mu.Lock()
-		s.former.empty = empty
+		s.former.last = last
 		s.former.mu.Unlock()
 	}
 	if err = cmp.Or(err, cmp.Or(failures...)); err != nil {
-		notes = []note{{Text: oneLine("the lines of removed nodes may be missing: " + err.Error())}}
+		notes = append(notes, note{Text: oneLine("the lines of removed nodes may be missing: " + err.Error())})
 	}
 	return spans, notes
+}
+
+// selectFormer returns the names that may have keys above floor: first those that have not been looked at, and then
+// those with the latest lines. last is the part of known that still applies.
+func selectFormer(
+	names []formerName, known map[formerName]int64, floor int64,
+) (wanted []formerName, last map[formerName]int64) {
+	last = map[formerName]int64{}
+	for _, name := range names {
+		key, looked := known[name]
+		if looked {
+			last[name] = key
+		}
+		if !looked || key > floor {
+			wanted = append(wanted, name)
+		}
+	}
+	lastKey := func(name formerName) int64 { return cmp.Or(last[name], math.MaxInt64) }
+	slices.SortStableFunc(wanted, func(a, b formerName) int {
+		return cmp.Or(cmp.Compare(lastKey(b), lastKey(a)), cmp.Compare(b.removed, a.removed))
+	})
+	return wanted, last
 }
 
 // formerNames leaves out a member that does not answer, and a single name that is no member's, because all their copies
@@ -161,7 +198,7 @@ func (s *Service) formerJobs(ctx context.Context, answers []tree.Answer[dcpb.Log
 	for _, a := range answers {
 		present = append(present, span{source: source{Member: a.Node}})
 	}
-	spans, _ := s.formerSpans(ctx, "", present)
+	spans, _ := s.formerSpans(ctx, logs.Filter{}, present)
 	jobs := make([][]string, len(spans))
 	inParallel(len(spans), func(i int) {
 		reply, _ := s.ask(ctx, spans[i].source, spans[i].request(requestOf(dcpb.LogReadRequest_JOBS, logs.Filter{})))

@@ -56,7 +56,7 @@ func (s *Service) Begin(ctx context.Context, q logs.Query) (*Search, error) {
 	if err != nil || !s.mayReadCopies() {
 		return search, err
 	}
-	former, unlisted := s.formerSpans(ctx, q.Node, search.spans)
+	former, unlisted := s.formerSpans(ctx, q.Filter, search.spans)
 	search.spans, search.notes = append(former, search.spans...), append(search.notes, unlisted...)
 	return search, nil
 }

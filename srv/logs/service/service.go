@@ -210,9 +210,7 @@ func (s *Service) ageOf(first int64) time.Duration {
 }
 
 // sweeps picks one node to remove the old copies of nodes that are gone.
-func (s *Service) sweeps() bool { return s.isFirstMember() && !s.retentionUnknown() }
-
-func (s *Service) isFirstMember() bool {
+func (s *Service) sweeps() bool {
 	for _, m := range s.env.Directory.Members() {
 		if !m.Down && !m.Worker {
 			return m.ID == s.env.Node

@@ -52,10 +52,10 @@ func (s *Service) retentionUnknown() bool {
 	return v.GetChangedNs() == unknownChange && v.GetValue() == 0
 }
 
-// copyRetention deletes no copy before the stored settings have been read. A new node begins with the defaults, and
-// after a restore no other node can tell it better.
+// copyRetention deletes no copy before the settings are known. A new node begins with the defaults, and after a restore
+// no other node can tell it better. Its copies may be those of an old node with the same name.
 func (s *Service) copyRetention() segment.Retention {
-	if s.isAudit() || s.env.Worker || s.settings.readStored.Load() {
+	if s.isAudit() || (s.env.Worker || s.settings.readStored.Load()) && !s.retentionUnknown() {
 		return s.retention()
 	}
 	return segment.Retention{}
@@ -135,7 +135,7 @@ func (s *Service) settingsProblem() string {
 	if err := s.settings.storeFailure.Load(); err != nil && len(s.settings.current.Load().Values) > 0 {
 		return "the settings cannot be stored in /dc/data, so a backup may lack them: " + (*err).Error()
 	}
-	if s.retentionUnknown() && s.isFirstMember() {
+	if s.retentionUnknown() && s.sweeps() {
 		return "the restored backup lacks the log's settings; write retention and retention-bytes to /dc/log/.dc/ctl"
 	}
 	return ""

@@ -13,12 +13,16 @@ import (
 	"missingos/srv/dcpb"
 )
 
-const year = 365 * 24 * time.Hour
+const (
+	year         = 365 * 24 * time.Hour
+	oldCopyBytes = 4 << 20
+)
 
 // oldCopy adds a copy of a node's lines of 100 days ago, and returns a function that tells whether it is still there.
 func (r *rig) oldCopy(node string) (exists func() bool) {
-	name := path.Join(file.JobsDir, "log", node, fmt.Sprintf("old~%d~1", time.Now().Add(-100*24*time.Hour).Unix()))
-	r.data.change(func() { r.data.files[name] = []byte{0} })
+	end := time.Now().Add(-100 * 24 * time.Hour).Unix()
+	name := path.Join(file.JobsDir, "log", node, fmt.Sprintf("old~%d~%d", end, oldCopyBytes))
+	r.data.change(func() { r.data.files[name] = make([]byte, oldCopyBytes) })
 	return func() (ok bool) {
 		r.data.change(func() { _, ok = r.data.files[name] })
 		return ok
@@ -93,7 +97,9 @@ func TestOldLinesOfABackupWithoutSettingsStayUntilARetentionIsSet(t *testing.T) 
 		r.check(KeepAllLines(r.dir))
 	}
 	run(t, prepare, func(r *rig) {
-		exists := r.oldCopy("gone")
+		exists := r.oldCopy("n1")
+		r.check(r.Set(r.as(0), RetentionBytes, oldCopyBytes/2))
+		r.log("job", "new", 1)
 		time.Sleep(48 * time.Hour)
 		if problem := r.settingsProblem(); !exists() || !strings.Contains(problem, "write retention") {
 			t.Errorf("the old copy exists: %t; the problem is %q", exists(), problem)

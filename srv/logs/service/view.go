@@ -115,7 +115,7 @@ func (v *View) Grow(ctx context.Context) (size int64, modified time.Time, err er
 	spans, notes := v.s.survey(ctx, nodes, v.copies)
 	if now := v.s.membership(); v.listedWith != now && v.s.mayReadCopies() {
 		v.listedWith = now
-		former, unlisted := v.s.formerSpans(ctx, v.filter.Node, spans)
+		former, unlisted := v.s.formerSpans(ctx, v.filter, spans)
 		spans, notes = append(former, spans...), append(notes, unlisted...)
 	}
 	for i := range spans {
