@@ -625,8 +625,9 @@ type MetaMapGroup struct {
 	Bootstrap     uint64                 `protobuf:"varint,5,opt,name=bootstrap,proto3" json:"bootstrap,omitempty"`
 	Want          uint32                 `protobuf:"varint,6,opt,name=want,proto3" json:"want,omitempty"`
 	Version       uint64                 `protobuf:"varint,7,opt,name=version,proto3" json:"version,omitempty"`
-	Format        string                 `protobuf:"bytes,20,opt,name=format,proto3" json:"format,omitempty"`       // only of the meta group: the cluster's format version, if that is 0.12.0 or later
-	Restoring     string                 `protobuf:"bytes,90,opt,name=restoring,proto3" json:"restoring,omitempty"` // only of the meta group: CLUSTER/ID of the backup whose blocks are not all back
+	Format        string                 `protobuf:"bytes,20,opt,name=format,proto3" json:"format,omitempty"`                                     // only of the meta group: the cluster's format version, if that is 0.12.0 or later
+	Restoring     string                 `protobuf:"bytes,90,opt,name=restoring,proto3" json:"restoring,omitempty"`                               // only of the meta group: CLUSTER/ID of the backup whose blocks are not all back
+	FormerMembers []string               `protobuf:"bytes,110,rep,name=former_members,json=formerMembers,proto3" json:"former_members,omitempty"` // only of the meta group: the names that full members had before a restore
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -722,6 +723,13 @@ func (x *MetaMapGroup) GetRestoring() string {
 		return x.Restoring
 	}
 	return ""
+}
+
+func (x *MetaMapGroup) GetFormerMembers() []string {
+	if x != nil {
+		return x.FormerMembers
+	}
+	return nil
 }
 
 type MetaRegisterRequest struct {
@@ -3587,7 +3595,7 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x06worker\x182 \x01(\bR\x06worker\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xde\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x85\x02\n" +
 	"\fMetaMapGroup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -3597,7 +3605,8 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x04want\x18\x06 \x01(\rR\x04want\x12\x18\n" +
 	"\aversion\x18\a \x01(\x04R\aversion\x12\x16\n" +
 	"\x06format\x18\x14 \x01(\tR\x06format\x12\x1c\n" +
-	"\trestoring\x18Z \x01(\tR\trestoring\"\xf8\x01\n" +
+	"\trestoring\x18Z \x01(\tR\trestoring\x12%\n" +
+	"\x0eformer_members\x18n \x03(\tR\rformerMembers\"\xf8\x01\n" +
 	"\x13MetaRegisterRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x18\n" +

@@ -35,8 +35,10 @@ type copiesKey struct {
 }
 
 // readCopies adds the samples of nodes that are gone to a set, as far as /dc/data has them. Only a full set and the end
-// of ctx are errors. Anything else is a warning.
-func (q *selector) readCopies(ctx context.Context, nodes []string, sel history.Selection, into *history.Set) error {
+// of ctx are errors. Anything else is a warning. old says that the nodes are from before a restore.
+func (q *selector) readCopies(
+	ctx context.Context, nodes []string, old bool, sel history.Selection, into *history.Set,
+) error {
 	if q.s.env.Worker && len(nodes) > 0 {
 		q.warn("a worker cannot read the history of nodes that are gone; ask on a full member")
 		return nil
@@ -51,7 +53,11 @@ func (q *selector) readCopies(ctx context.Context, nodes []string, sel history.S
 		if q.copiesFailed {
 			break
 		}
-		switch err := q.readCopiesOf(ctx, node, sel, into); {
+		from := era{q.s.formerMember(node), old, q.s.restoredMs()}
+		if old {
+			from.Worker = !q.s.wasMember(node)
+		}
+		switch err := q.readCopiesOf(ctx, from, sel, into); {
 		case errors.Is(err, dc.TooLarge) || ctx.Err() != nil:
 			return errors.Join(err, ctx.Err())
 		case err != nil:
@@ -62,20 +68,21 @@ func (q *selector) readCopies(ctx context.Context, nodes []string, sel history.S
 	return nil
 }
 
-func (q *selector) readCopiesOf(ctx context.Context, node string, sel history.Selection, into *history.Set) error {
-	set, err := q.readArchive(ctx, copiesKey{q.s.archive, node}, sel, q.bytesLeft-into.Bytes())
+func (q *selector) readCopiesOf(ctx context.Context, from era, sel history.Selection, into *history.Set) error {
+	node := from.Name
+	set, err := q.readArchive(ctx, copiesKey{q.s.archive, node}, from, sel, q.bytesLeft-into.Bytes())
 	if err != nil {
 		return err
 	}
-	from := q.s.formerMember(node)
 	selected := slices.DeleteFunc(set.Series(), func(series *history.Series) bool {
 		l := series.Labels
 		return !showsSeries(q.viewer, node, l.Get) ||
-			!believed(from, l.Get(model.MetricNameLabel), l.Get(nodeLabel))
+			!believed(from.Member, l.Get(model.MetricNameLabel), l.Get(nodeLabel))
 	})
 	if q.s.recorded != nil && !from.Worker && mayBeRecorded(sel) {
 		key := copiesKey{q.s.recorded.archive, node}
-		if set, err = q.readArchive(ctx, key, storedSelection(sel), q.bytesLeft-into.Bytes()-set.Bytes()); err != nil {
+		set, err = q.readArchive(ctx, key, from, storedSelection(sel), q.bytesLeft-into.Bytes()-set.Bytes())
+		if err != nil {
 			return err
 		}
 		selected = append(selected, visibleRecorded(q.viewer, set)...)
@@ -89,7 +96,7 @@ func (q *selector) readCopiesOf(ctx context.Context, node string, sel history.Se
 }
 
 func (q *selector) readArchive(
-	ctx context.Context, of copiesKey, sel history.Selection, maxBytes int,
+	ctx context.Context, of copiesKey, from era, sel history.Selection, maxBytes int,
 ) (*history.Set, error) {
 	copies, err := q.listCopies(ctx, of)
 	if err != nil {
@@ -98,6 +105,9 @@ func (q *selector) readArchive(
 	set, end := history.NewSet(maxBytes), int64(0)
 	now := q.s.env.Now().Add(clockTolerance).UnixMilli()
 	for _, c := range copies {
+		if !from.has(c.Block) {
+			continue
+		}
 		if c.Last <= now { // a later one was written under a wrong clock
 			end = max(end, c.Last)
 		}

@@ -83,8 +83,10 @@ func (q *selector) fetch(ctx context.Context, sel history.Selection) ([]*history
 			gone = append(gone, n.Name)
 		}
 	}
-	gone = append(gone, q.nodesBeforeRestore(ctx, sel)...)
-	if err := q.readCopies(ctx, gone, sel, set); err != nil {
+	if err := q.readCopies(ctx, gone, false, sel, set); err != nil {
+		return nil, err
+	}
+	if err := q.readCopies(ctx, q.nodesBeforeRestore(ctx, sel), true, sel, set); err != nil {
 		return nil, err
 	}
 	if err := set.AddSamples(sel, q.freshMs, q.fresh); err != nil {

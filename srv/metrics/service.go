@@ -55,7 +55,7 @@ type Service struct {
 	engine  *promql.Engine
 	scraper *scraper
 
-	namesAtRestore atomic.Pointer[[]string] // see nodesBeforeRestore
+	oldNames oldNames
 
 	// Both are nil without Config.RuleStore.
 	alerting *alerting.Service

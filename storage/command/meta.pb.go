@@ -2316,6 +2316,8 @@ type MetaGroup struct {
 	Format        string                 `protobuf:"bytes,20,opt,name=format,proto3" json:"format,omitempty"`                                      // only of the meta group: the cluster's format version, if that is 0.12.0 or later
 	Restoring     string                 `protobuf:"bytes,90,opt,name=restoring,proto3" json:"restoring,omitempty"`                                // only of the meta group: CLUSTER/ID of the backup whose blocks are not all back
 	FixedReplicas uint32                 `protobuf:"varint,100,opt,name=fixed_replicas,json=fixedReplicas,proto3" json:"fixed_replicas,omitempty"` // only of the meta group: an administrator's choice of want; 0: by the cluster's size
+	// Only of the meta group, and only in a cluster that 0.16 has restored: the names that full members have had before.
+	FormerMembers []string `protobuf:"bytes,110,rep,name=former_members,json=formerMembers,proto3" json:"former_members,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2432,6 +2434,13 @@ func (x *MetaGroup) GetFixedReplicas() uint32 {
 		return x.FixedReplicas
 	}
 	return 0
+}
+
+func (x *MetaGroup) GetFormerMembers() []string {
+	if x != nil {
+		return x.FormerMembers
+	}
+	return nil
 }
 
 // MetaDescriptor names a table or topic.
@@ -4223,7 +4232,7 @@ const file_meta_proto_rawDesc = "" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\b\n" +
-	"\x06_maker\"\xb2\x02\n" +
+	"\x06_maker\"\xd9\x02\n" +
 	"\tMetaGroup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -4236,7 +4245,8 @@ const file_meta_proto_rawDesc = "" +
 	"\x06prefer\x18\t \x01(\x04R\x06prefer\x12\x16\n" +
 	"\x06format\x18\x14 \x01(\tR\x06format\x12\x1c\n" +
 	"\trestoring\x18Z \x01(\tR\trestoring\x12%\n" +
-	"\x0efixed_replicas\x18d \x01(\rR\rfixedReplicas\"\x97\x02\n" +
+	"\x0efixed_replicas\x18d \x01(\rR\rfixedReplicas\x12%\n" +
+	"\x0eformer_members\x18n \x03(\tR\rformerMembers\"\x97\x02\n" +
 	"\x0eMetaDescriptor\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x0e\n" +

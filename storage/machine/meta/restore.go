@@ -20,9 +20,10 @@ import (
 func Restore(e *edit.Editor, init []byte) {
 	var old *command.MetaCluster
 	var groups []*command.MetaGroup
+	var members []string
 	e.View(func(r storage.Reader) {
 		old, _ = Cluster(r)
-		groups = slices.Collect(Groups(r))
+		groups, members = slices.Collect(Groups(r)), memberNames(r)
 	})
 	rowkinds.Meta.Clear(e)
 	e.Each(prefix([]byte{rowUserGroup}), func(tx storage.Tx, _, value []byte) {
@@ -49,7 +50,35 @@ func Restore(e *edit.Editor, init []byte) {
 				putGroup(tx, own)
 			}
 		}
+		own, _ := Group(tx, dc.MetaGroup)
+		own.FormerMembers = members
+		putGroup(tx, own)
 	})
+}
+
+// maxFormerMembers bounds the names that a restore adds to the map of every node.
+const maxFormerMembers = 1024
+
+// memberNames lists the names that only full members have had, latest first. A restored cluster believes the old samples
+// under those names, while a worker could have copied any.
+func memberNames(r storage.Reader) []string {
+	own, _ := Group(r, dc.MetaGroup)
+	names, skip := slices.Clone(own.GetFormerMembers()), map[string]bool{}
+	slices.Reverse(names)
+	for n := range Nodes(r) {
+		if n.Worker {
+			skip[n.Name] = true
+		} else {
+			names = append(names, n.Name)
+		}
+	}
+	var latest []string
+	for _, name := range slices.Backward(names) {
+		if !skip[name] && len(latest) < maxFormerMembers {
+			latest, skip[name] = append(latest, name), true
+		}
+	}
+	return latest
 }
 
 // RestoreSecretKeys gives a restored state the keys that [BackupSecretKeys] has returned, which may be none. It returns
