@@ -35,7 +35,10 @@ func (c *cluster) recover() {
 	members := len(c.old) - 1
 	lost := c.old[members/2 : members]
 	c.sealLog(lost...)
-	c.sh(c.front, `eventually satisfies '[.groups[].replicas[].lag] | all(. == "0")' status`)
+	c.sh(c.front, `eventually dcctl data status >/dev/null # so that the survivors have every block and every write
+		commits=$(dcctl status --json | jq -c '[.groups[] | {(.name): (.commit | tonumber)}] | add')
+		eventually satisfies "[.groups[] | $commits[.name] as \$commit | .replicas[] |
+			(.applied | tonumber) >= \$commit] | all" status`)
 	c.stop(lost...)
 	c.stop(c.front)
 	var names []string

@@ -112,7 +112,7 @@ func (p picture) addEntries(entries []entry) {
 					p.add(fmt.Sprintf("%s%d.column%d", source, i+1, j+1), word)
 				}
 			}
-		case !p.addJSON(source, e.Content):
+		case strings.HasPrefix(e.Path, "proc/") || !p.addJSON(source, e.Content): // processes would be half of all facts
 			p.add(source+"content", e.Content)
 		}
 	}
@@ -208,7 +208,7 @@ func identity(element any) string {
 		return fmt.Sprint("removed ", object["name"])
 	}
 	for _, name := range []string{
-		"volume", "dir", "host", "job", "name", "group", "key", "check", "part", "slot", "task", "url",
+		"volume", "dir", "host", "job", "name", "group", "key", "check", "part", "what", "slot", "task", "url",
 	} {
 		if value, ok := object[name]; ok {
 			return fmt.Sprint(value)

@@ -102,6 +102,7 @@ func (c *cluster) steadyPicture() picture {
 		return asError(left)
 	})
 	c.keep("before", last)
+	checkPremises(c.t, last)
 	return last
 }
 
