@@ -112,7 +112,7 @@ func (p picture) addEntries(entries []entry) {
 					p.add(fmt.Sprintf("%s%d.column%d", source, i+1, j+1), word)
 				}
 			}
-		case strings.HasPrefix(e.Path, "proc/") || !p.addJSON(source, e.Content): // processes would be half of all facts
+		case strings.HasPrefix(e.Path, "proc/") || !p.addJSON(source, e.Content): // proc is large
 			p.add(source+"content", e.Content)
 		}
 	}

@@ -18,7 +18,7 @@ var premises = map[string]string{
 	"login of bob:read kv/payroll/bob":           "allowed",
 	"login of cleo:read kv/payroll/bob":          "Permission denied",
 	"check of cleo:write topics/orders/log":      "deny policy line",
-	"client:workspace":                           "(team) /dc/data/home/bob plan cat: /dc/data/files/barred: Permission",
+	"client:workspace":                           "home/bob plan cat: /dc/data/files/barred: Permission denied",
 	"client:ssh":                                 "ssh-ed25519 ada",
 	"client:https":                               "hunter2",
 	"client:web":                                 "ok",
