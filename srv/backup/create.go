@@ -61,6 +61,8 @@ type creation struct {
 	m           *Manifest
 	packWriters int // 0 while this process writes everything
 
+	storedGroups, spareBytes int // so far
+
 	started, checkpointTime time.Time
 	checkpointBytes         int64
 	checkpointSize          int64 // of the last checkpoint itself
@@ -227,6 +229,7 @@ func (c *creation) storeAll(ctx context.Context, from Cut) error {
 		if err := c.storeGroup(ctx, &c.m.Groups[i]); err != nil {
 			return err
 		}
+		c.storedGroups, c.spareBytes = i+1, c.spareBytes+len(c.m.Groups[i].Spare)
 		c.cfg.Progress.Total.Add(c.m.Groups[i].Rows.Bytes - g.SizeBytes)
 		if g.Kind != dc.KindData { // those also list the blocks
 			c.source.Release(g.ID)
@@ -261,7 +264,7 @@ func (c *creation) storeRows(ctx context.Context, g *Group, old Rows) error {
 	}
 	add := func(row cut.Row) error { return d.add(ctx, row) }
 	var checked int64
-	spare := newSpareWriter(g.Kind)
+	spare := c.newSpareWriter(g.Kind)
 	err = c.source.Rows(ctx, g.ID, nil, func(row cut.Row) error {
 		spare.add(row)
 		err := c.account(ctx, rowBytes(row))
@@ -347,6 +350,9 @@ func (c *creation) commit(ctx context.Context) error {
 		return err
 	}
 	if err := c.replace(ctx, l, copyOf(manifestPrefix+c.m.ID), text); err != nil {
+		return err
+	}
+	if err := c.lock.Check(ctx); err != nil { // the copies may have taken long
 		return err
 	}
 	if err := c.repo.store.Put(ctx, manifestPrefix+c.m.ID, text); err != nil {

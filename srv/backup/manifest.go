@@ -52,7 +52,8 @@ type catalog struct {
 	Backups    []string `json:"backups"`
 }
 
-// A Manifest describes one backup. It is not encrypted, and shows no names or values of users' data but Path.
+// A Manifest describes one backup. It is not encrypted, but its frames are encrypted like the rows. Outside those it
+// shows no names or values of users' data but Path.
 type Manifest struct {
 	ID         string    `json:"id"`
 	Repository string    `json:"repository"`

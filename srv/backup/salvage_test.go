@@ -178,3 +178,34 @@ func FuzzSalvagedRowsAreNeverWrong(f *testing.F) {
 		g.lostRows()
 	})
 }
+
+func TestTheSpareRowsOfManyGroupsKeepTheManifestSmall(t *testing.T) {
+	f := newFixture(t, false)
+	for g := range dc.GroupID(400) {
+		f.rows[g+1] = map[string]string{"g1": string(f.noise(100 * dc.KiB)), "table": "its record"}
+	}
+	m, err := f.tryCreate()
+	f.must(err)
+	total := 0
+	for _, g := range m.Groups {
+		if total += len(g.Spare); len(g.Spare) == 0 {
+			t.Fatalf("%s has no spare rows", g.Name)
+		}
+	}
+	if total > 17*dc.MiB {
+		t.Errorf("the manifest has %d bytes of spare rows", total)
+	}
+}
+
+func TestARunThatLosesItsLockAmongTheCopiesWritesNoManifest(t *testing.T) {
+	f := newFixture(t, false)
+	f.addBlocks(1, 100)
+	f.store.onPut = func(name string) {
+		if f.store.lost = f.store.lost || originalOf(name) != ""; strings.HasPrefix(name, manifestPrefix) {
+			t.Errorf("%s is written without the lock", name)
+		}
+	}
+	if _, err := f.tryCreate(); err == nil {
+		t.Error("the run has succeeded")
+	}
+}

@@ -19,19 +19,27 @@ var spareKinds = map[string]struct{ prefix, kinds string }{
 	dc.KindTopic: {"", "GHLMOPSTVZ"},
 }
 
-// maxSpareBytes bounds the spare rows of one kind and group. Further ones are stored only once.
-const maxSpareBytes = 128 * dc.KiB
+// These bound the spare rows of one kind and group, and of a manifest. Further ones are stored only once.
+const (
+	maxSpareBytes         = 128 * dc.KiB
+	maxManifestSpareBytes = 16 * dc.MiB
+)
 
 // A spareWriter gathers the spare rows of a group.
 type spareWriter struct {
 	prefix  []byte
 	kinds   string
+	limit   int // of content; one kind gets half of it at most
 	content []byte
 	bytes   [256]int // by kind
 }
 
-func newSpareWriter(groupKind string) *spareWriter {
-	return &spareWriter{prefix: []byte(spareKinds[groupKind].prefix), kinds: spareKinds[groupKind].kinds}
+// newSpareWriter gives a group an equal share of what the groups before it have left.
+func (c *creation) newSpareWriter(groupKind string) *spareWriter {
+	return &spareWriter{
+		prefix: []byte(spareKinds[groupKind].prefix), kinds: spareKinds[groupKind].kinds,
+		limit: (maxManifestSpareBytes - c.spareBytes) / (len(c.m.Groups) - c.storedGroups),
+	}
 }
 
 func (w *spareWriter) add(row cut.Row) {
@@ -39,7 +47,8 @@ func (w *spareWriter) add(row cut.Row) {
 	if !ok || len(rest) == 0 || strings.IndexByte(w.kinds, rest[0]) < 0 {
 		return
 	}
-	if w.bytes[rest[0]] += rowBytes(row); w.bytes[rest[0]] <= maxSpareBytes {
+	w.bytes[rest[0]] += rowBytes(row)
+	if w.bytes[rest[0]] <= min(maxSpareBytes, w.limit/2) && len(w.content)+rowBytes(row) <= w.limit {
 		w.content = cut.AppendRow(w.content, row)
 	}
 }
