@@ -24,7 +24,9 @@ type salvagedTable struct {
 	report  func(problem string)
 	counted bool   // its record has survived
 	rows    uint64 // by that
-	reset   bool   // its ranges are lost, and one stands for all
+	// The record does not count a range that is arriving, although it may be the group's already.
+	arriving bool
+	reset    bool // its ranges are lost, and one stands for all
 }
 
 // GapsFor returns the gaps in the rows that [NeededFor] selects, which are all that [SalvageRows] uses.
@@ -110,6 +112,7 @@ func (t *salvagedTable) open(p *edit.Pass, all []*edit.Pass, home dc.GroupID) bo
 		g := &command.KVRange{}
 		decode(v, g)
 		ranges++
+		t.arriving = t.arriving || g.State == command.KVRange_ARRIVING
 		moving = moving || g.State == command.KVRange_LEAVING || g.State == command.KVRange_FROZEN ||
 			g.State == command.KVRange_RELEASED
 	}
@@ -225,9 +228,7 @@ func (t *salvagedTable) recount(p *edit.Pass) {
 	}
 	record := table.Record
 	record.Rows, record.Bytes = 0, 0
-	arriving := false // the record does not count such a range, which may be the group's already
 	for _, g := range ranges {
-		arriving = arriving || g.State == command.KVRange_ARRIVING
 		if g.Readable() {
 			record.Rows, record.Bytes = record.Rows+uint64(g.Rows), record.Bytes+uint64(g.Bytes)
 		}
@@ -239,8 +240,10 @@ func (t *salvagedTable) recount(p *edit.Pass) {
 	switch {
 	case t.counted && record.Rows < t.rows:
 		t.report(fmt.Sprintf("lacks %d rows, with keys %s", t.rows-record.Rows, t.lostKeys()))
-	case (!t.counted || arriving) && t.lacksRows():
+	case (!t.counted || t.arriving) && t.lacksRows():
 		t.report("may lack rows with keys " + t.lostKeys())
+	case t.Gaps.Under(tablePrefix(t.id)): // no count includes directories
+		t.report("has all its rows, but may lack empty directories, with keys " + t.lostKeys())
 	}
 	if closed > 0 {
 		t.report(fmt.Sprintf("may have lost the owners and modes of %d directories, from %q on; "+

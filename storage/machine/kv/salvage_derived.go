@@ -118,6 +118,12 @@ func salvageIntents(p *edit.Pass, all []*edit.Pass, tables map[uint64]edit.Named
 			}
 		}
 	}
+	for intent := range Intents(p) { // without its receipt it lands again
+		i := slices.IndexFunc(all, func(g *edit.Pass) bool { return g.ID == dc.GroupID(intent.Target) })
+		if i >= 0 && all[i].Lost(receiptKey(uint64(p.ID), intent.Id)) {
+			inPart(intent.Rename.Table)
+		}
+	}
 	if !p.Gaps.Kinds(rowPrepared, rowLock, rowIntent, rowLent, rowTable) {
 		return
 	}
