@@ -104,10 +104,11 @@ type restorer struct {
 	target Target
 	done   *atomic.Int64
 
-	now    time.Time
-	node   dc.NodeID
-	blocks *block.Store
-	result Result
+	now      time.Time
+	node     dc.NodeID
+	nodeName string
+	blocks   *block.Store
+	result   Result
 
 	missing map[file.BlockID]bool // while a slot moves, two groups have its blocks
 
@@ -117,6 +118,9 @@ type restorer struct {
 	imported bool
 	gaps     map[dc.GroupID]storage.Gaps
 	report   edit.Report
+	volumes  *volumeGuard
+
+	lostSources, lostLocals bool // records of the jobs group
 }
 
 // Run writes the content of a backup that has passed [Check] into t. It adds the bytes of rows and blocks to done as
@@ -243,6 +247,7 @@ func (r *restorer) adapt(ctx context.Context, e *edit.Editor, kind string) {
 	case dc.KindLock:
 		lock.Restore(e, floor)
 	case dc.KindJobs:
+		r.guardVolumes(e)
 		r.result.StoppedJobs = job.Restore(e, floor)
 	case dc.KindKV:
 		kv.Restore(e, floor)
@@ -262,6 +267,9 @@ func (r *restorer) adapt(ctx context.Context, e *edit.Editor, kind string) {
 // checkBlock accepts the lack of as many blocks as the backup has reported, or of any if it is salvaged.
 func (r *restorer) checkBlock(l file.Location) error {
 	if size, ok := r.blocks.Size(l.Block); ok && size == l.Bytes {
+		return nil
+	}
+	if r.imported && l.Block.Node == 0 { // it stands for lost extents, which have been reported
 		return nil
 	}
 	r.missing[l.Block] = true
@@ -298,7 +306,14 @@ func (r *restorer) found(ctx context.Context, e *edit.Editor) {
 	keys, err := r.backup.OpenSecretKeys()
 	e.Fail(err)
 	r.result.LostSecrets = meta.RestoreSecretKeys(e, keys)
-	e.View(func(rd storage.Reader) { r.result.Enforce = meta.Auth(rd).Enforce })
+	e.View(func(rd storage.Reader) {
+		r.result.Enforce = meta.Auth(rd).Enforce
+		for n := range meta.Nodes(rd) {
+			if dc.NodeID(n.Id) == r.node {
+				r.nodeName = n.Name
+			}
+		}
+	})
 }
 
 // fencesPerEntry bounds the work of one entry of raiseFences.

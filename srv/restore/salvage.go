@@ -92,10 +92,18 @@ func (r *restorer) importRest(ctx context.Context, g backup.Group) error {
 	return r.importRows(ctx, g, rows)
 }
 
-// repair goes through the kinds of groups, meta first, since it has the names of tables and topics.
+// repair goes through the kinds of groups, first meta for the names of tables and topics, and jobs for the volumes.
 func (r *restorer) repair(ctx context.Context) error {
 	names, err := r.repairMeta(ctx)
 	floor := r.result.Floor
+	if err == nil {
+		err = r.withGroups(ctx, dc.KindJobs, func(all []edit.Group) {
+			for _, g := range all { // at most one
+				r.lostSources, r.lostLocals = job.Salvage(g, floor, r.report)
+				g.View(func(rd storage.Reader) { r.volumes = newVolumeGuard(rd) })
+			}
+		})
+	}
 	for _, step := range []struct {
 		kind   string
 		repair func([]edit.Group)
@@ -104,7 +112,6 @@ func (r *restorer) repair(ctx context.Context) error {
 		{dc.KindKV, func(all []edit.Group) { kv.Salvage(all, names[kindTable], floor, r.report) }},
 		{dc.KindTopic, func(all []edit.Group) { topic.Salvage(all, names[dc.KindTopic], floor, r.report) }},
 		{dc.KindLock, func(all []edit.Group) { lock.Salvage(all[0], floor, r.report) }},
-		{dc.KindJobs, func(all []edit.Group) { job.Salvage(all[0], floor, r.report) }},
 	} {
 		damaged := func(g backup.Group) bool { return g.Kind == step.kind && r.gaps[g.ID] != nil }
 		if err == nil && slices.ContainsFunc(r.backup.Groups, damaged) {
@@ -153,7 +160,12 @@ func (r *restorer) repairFiles(ctx context.Context, all []edit.Group) {
 			all[0].Fail(err)
 		}
 	}
-	data.Salvage(all, sizes, r.now.UnixNano(), r.result.Floor, r.report)
+	data.Salvage(all, sizes, r.now.UnixNano(), r.result.Floor, func(subject, problem string) {
+		if r.volumes != nil {
+			r.volumes.note(subject, problem)
+		}
+		r.report(subject, problem)
+	})
 }
 
 // repairMeta returns the tables and topics, by the kinds and ids of their descriptors.

@@ -164,6 +164,9 @@ func (r *restored) readFiles(all []storage.GroupState, layout data.Layout, p str
 		var page []file.Extent
 		page, from = data.Extents(rd, in, from, pageExtents)
 		for _, e := range page {
+			if e.Block.Node == 0 && len(e.Inline) == 0 && strings.Contains(r.lost[p], "EIO") {
+				continue
+			}
 			r.facts.set(p, fmt.Sprint("extent ", e.Off), e.Len, e.Block, e.BlockOff, e.Inline, len(e.Nodes))
 		}
 	}

@@ -14,28 +14,34 @@ import (
 )
 
 // A salvage repairs the data groups of a damaged backup (docs/design/restore.md#damage). It acts only on rows that are
-// absent and in a gap, so that what the cut has left half done stays for the first leaders.
+// absent and in a gap, so that a move which the cut has left half done stays for the first leaders.
 type salvage struct {
 	groups []edit.Group // by number
 	layout Layout
 	now    int64 // also the time of birth of the inodes that it makes
 	report edit.Report
 
-	passes           []*edit.Pass // of the current step
-	snapshotsDropped bool
-	lostAndFound     file.Ino // 0 until it is needed
+	passes       []*edit.Pass // of the current step
+	lostAndFound file.Ino     // 0 until it is needed
+	sharesLost   map[dc.GroupID]bool
+
+	snapshots   []*command.DataSnapshot // by id
+	maxTags     map[dc.GroupID]uint64   // no later snapshot has had a version in the group
+	recordsLost bool                    // the catalog may lack snapshots
+	relisted    bool                    // the catalog and the lists have been written again
 }
 
 // Salvage makes the states of all data groups, in the order of their numbers, consistent, and reports the files that
 // have lost something. sizes yields the blocks that the backup has, in order. now is in Unix nanoseconds. [Restore]
 // must follow.
 func Salvage(groups []edit.Group, sizes iter.Seq2[file.BlockID, int], now int64, floor uint64, report edit.Report) {
-	s := &salvage{groups: groups, now: now, report: report}
+	s := &salvage{groups: groups, now: now, report: report, sharesLost: map[dc.GroupID]bool{}}
 	if !slices.ContainsFunc(groups, func(g edit.Group) bool { return g.Gaps.Under([]byte{0, 0}) }) {
 		return
 	}
 	s.step(s.skipInodeNumbers)
 	s.findLayout(floor)
+	s.step(s.settleLoans)
 	if s.touches(kindDentry) {
 		s.step(s.restoreEntries)
 	}
@@ -43,15 +49,13 @@ func Salvage(groups []edit.Group, sizes iter.Seq2[file.BlockID, int], now int64,
 		s.step(s.reviveNamed)
 		s.step(s.reviveNameless)
 	}
-	if s.touches(kindVersion) || s.touches(kindCatalog, kindListed) && !s.listsAgree() {
-		s.dropSnapshots()
-	}
+	s.salvageSnapshots()
 	s.step(s.checkEntries)
 	s.step(s.checkInodes)
 	s.step(s.dropLeftovers)
 	s.step(s.recount)
 	for _, g := range groups {
-		if touches(g.Gaps, kindBlock, kindExtent) || s.snapshotsDropped {
+		if touches(g.Gaps, kindBlock, kindExtent, kindVersion) || s.relisted {
 			recountBlocks(g, sizes)
 		}
 	}
@@ -107,6 +111,7 @@ func (s *salvage) findLayout(floor uint64) {
 			if !p.Lost(shareKey()) {
 				return
 			}
+			s.sharesLost[g.ID] = true
 			l := MergeLayouts(edit.States(passes, g.ID))
 			if l.share.Spread() {
 				l.share.Groups = max(l.share.Groups, uint32(len(s.groups)))
@@ -118,16 +123,48 @@ func (s *salvage) findLayout(floor uint64) {
 	}
 	edit.Over(s.groups, func(passes []*edit.Pass) {
 		s.layout, s.passes = MergeLayouts(edit.States(passes, 0)), passes
-		for _, p := range passes {
-			for _, loan := range LoadShare(p).GetLoans() {
-				if int(loan.Home) < len(passes) && passes[loan.Home].Lost(decidedKey(loan.Id)) {
-					for _, ino := range loan.Inos {
-						s.report(s.path(file.Ino(ino)), "was being created, renamed or removed, which may be half done")
-					}
-				}
+	})
+}
+
+// settleLoans ends the changes between groups as the first leaders would, so that the repairs see their outcome.
+func (s *salvage) settleLoans(p *edit.Pass) {
+	const halfDone = "was being created, renamed or removed, which may be half done"
+	for _, loan := range LoadShare(p).GetLoans() {
+		if int(loan.Home) >= len(s.passes) {
+			continue
+		} else if s.passes[loan.Home].Lost(decidedKey(loan.Id)) {
+			for _, ino := range loan.Inos {
+				s.report(s.path(file.Ino(ino)), halfDone)
+			}
+			continue
+		}
+		settle, decided := Decision(s.passes[loan.Home], loan.Id)
+		if !decided {
+			settle = &command.DataSettle{Id: loan.Id}
+		}
+		for _, r := range settle.Rows {
+			if _, newest := listHead(p); newest != nil && versioned(r.Key) && p.Lost(r.Key) {
+				s.report(s.path(inoIn(r.Key)), "was being changed, and may be incomplete in snapshots")
+				break
 			}
 		}
-	})
+		g := s.groups[slices.Index(s.passes, p)]
+		g.Do(func(tx storage.Tx) {
+			_, err := applyCommand(tx, encode(&command.DataCommand{
+				Version: newest, Now: s.now, Caller: &command.DataCaller{},
+				Op: &command.DataCommand_Settle{Settle: settle},
+			}), nil)
+			g.Fail(err)
+		})
+	}
+	for _, id := range Decided(p) {
+		settle, _ := Decision(p, id)
+		for _, r := range settle.Rows { // a lender without its share has forgotten its loans
+			if ino, ok := ownerOf(r.Key); ok && s.sharesLost[s.of(ino).ID] {
+				s.report(s.path(ino), halfDone)
+			}
+		}
+	}
 }
 
 // path returns a name of an inode. Where the way up ends, it begins with the number of an inode.
@@ -146,57 +183,6 @@ func (s *salvage) path(ino file.Ino) string {
 		return path.Join(fmt.Sprintf("/dc/data/(inode %d)", uint64(ino)), name)
 	}
 	return path.Join("/dc/data", name)
-}
-
-// listsAgree tells whether each group lists the snapshots of the catalog, so that neither has lost a row.
-func (s *salvage) listsAgree() bool {
-	agree := true
-	s.step(func(p *edit.Pass) {
-		own, all := SnapshotList(p), CatalogList(s.passes[0])
-		agree = agree && own.Revision == all.Revision && own.Revision > 0 &&
-			slices.EqualFunc(own.All, all.All, func(a, b *command.DataSnapshot) bool { return a.Id == b.Id })
-	})
-	return agree
-}
-
-// dropSnapshots drops all. A snapshot that lacks a version would show a later row in its place, and nothing tells which
-// snapshots those are.
-func (s *salvage) dropSnapshots() {
-	var revision uint64
-	s.step(func(p *edit.Pass) {
-		list := SnapshotList(p)
-		revision = max(revision, list.Revision, LoadCatalog(p).Revision, maxTag(p))
-		for k := range p.Scan(prefix(key(kindVersion, 0))) {
-			revision = max(revision, tagIn(k))
-		}
-		for _, snapshot := range Snapshots(p, 0) {
-			if revision = max(revision, snapshot.Id); !file.HiddenSnapshot(string(snapshot.Name)) {
-				s.report(path.Join(s.path(file.Ino(snapshot.Root)), controlName, "snapshots", string(snapshot.Name)),
-					"is dropped, because rows of snapshots are lost")
-			}
-		}
-		for _, v := range p.Scan(prefix(key(kindInode, 0))) {
-			in := &command.DataInode{}
-			decode("inode", v, in)
-			revision = max(revision, in.SnapshotsRevision)
-		}
-	})
-	if revision == 0 {
-		if s.touches(kindInode) && s.touches(kindCatalog) {
-			s.report("/dc/data", "may have lost snapshots")
-		}
-		return
-	}
-	s.snapshotsDropped, revision = true, revision+skippedRevisions
-	s.report("/dc/data", "has no snapshots any more, of any directory")
-	s.step(func(p *edit.Pass) {
-		for _, kind := range []byte{kindVersion, kindCatalog, kindListed} {
-			p.DeleteAll(prefix(key(kind, 0)))
-		}
-		if p.Set(listHeadKey(), encode(&command.DataSnapshotList{Revision: revision})); p == s.passes[0] {
-			p.Set(catalogKey(), encode(&command.DataCatalog{Revision: revision, Published: revision}))
-		}
-	})
 }
 
 // recount sets the sums of a group and of its quotas. Memory grows with the quotas, as that of a check does.
@@ -223,13 +209,6 @@ func (s *salvage) recount(p *edit.Pass) {
 		if p.Set(quotasUsedKey(), nil); count.SizeVT() > 0 {
 			p.Set([]byte(k), encode(count))
 		}
-	}
-	if p.Lost(key(kindMaxTag, 0)) && !s.snapshotsDropped {
-		var tag uint64
-		for k := range p.Scan(prefix(key(kindVersion, 0))) {
-			tag = max(tag, tagIn(k))
-		}
-		s.groups[slices.Index(s.passes, p)].Do(func(tx storage.Tx) { raiseMaxTag(tx, tag) })
 	}
 }
 

@@ -5,9 +5,10 @@ import (
 	"encoding/binary"
 	"fmt"
 	"iter"
-	"slices"
+	"math"
 	"strings"
 
+	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -16,6 +17,9 @@ import (
 
 // maxReportedRanges of a file are named. The last one then reaches to the end of all others.
 const maxReportedRanges = 16
+
+// maxUnreadableBytes of a file are made unreadable, with an extent for each block's worth.
+const maxUnreadableBytes = 1 << 44
 
 // LostRanges yields the bytes of a file in which it has lost extents, in order. They may include holes.
 func LostRanges(rd storage.Reader, in *command.DataInode, gaps storage.Gaps) iter.Seq[file.Range] {
@@ -77,9 +81,9 @@ func (s *salvage) checkInodes(p *edit.Pass) {
 		switch {
 		case !substituted || ino == s.lostAndFound:
 		case isDir(in):
-			report(LostDirInode)
+			report(lostDirInode)
 		default:
-			report(LostFileInode)
+			report(lostFileInode)
 		}
 		lostEntries := isDir(in) && p.Gaps.Under(EntriesKey(ino))
 		if lostEntries && losesNames {
@@ -89,7 +93,7 @@ func (s *salvage) checkInodes(p *edit.Pass) {
 			in.Nlink = dirLinks + (&checker{rd: p}).subdirectories(ino)
 		}
 		if isRegular(in) && p.Gaps.Under(inoKey(kindExtent, ino, 0)) {
-			salvageContent(p, in, report)
+			s.salvageContent(p, in, report)
 		}
 		if lost := LostXattrs(p, in, p.Gaps); lost || substituted {
 			if in.XattrBytes = xattrBytes(p, ino); lost {
@@ -98,13 +102,14 @@ func (s *salvage) checkInodes(p *edit.Pass) {
 			in.Capability = p.Has(xattrKey(ino, []byte(xattrCapability)))
 		}
 		if substituted && isDir(in) {
-			in.Snapshots = slices.ContainsFunc(Snapshots(s.passes[0], ino), func(snapshot *command.DataSnapshot) bool {
-				return !file.HiddenSnapshot(string(snapshot.Name))
-			})
+			in.Snapshots = s.hasSnapshots(ino)
 		}
-		if in.Snapshots && s.snapshotsDropped {
-			in.Snapshots = false
-			report("has lost all its snapshots")
+		if in.Snapshots && s.relisted {
+			if in.Snapshots = s.hasSnapshots(ino); !in.Snapshots {
+				report("has lost all its snapshots")
+			} else if s.recordsLost && s.passes[0].Gaps.Under(recordKey(in.Ino, nil)) {
+				report("may have lost snapshots, whose names are lost")
+			}
 		}
 		s.relist(p, in)
 		if now := encode(in); !bytes.Equal(now, v) {
@@ -113,9 +118,21 @@ func (s *salvage) checkInodes(p *edit.Pass) {
 	}
 }
 
-func salvageContent(p *edit.Pass, in *command.DataInode, report func(problem string)) {
+// salvageContent fills what a file has lost with extents in a block that nobody has, so that reads fail there.
+func (s *salvage) salvageContent(p *edit.Pass, in *command.DataInode, report func(problem string)) {
 	var lost []file.Range
+	var extents uint64
+	var unreadable int64
+	if in.Btime == s.now {
+		in.Extents = math.MaxUint64 // a substitute cannot tell how many there were
+	}
+	changed := lastChanged(p, inoOf(in))
 	for r := range LostRanges(p, in, p.Gaps) {
+		for off := r.From; off < r.To && unreadable < maxUnreadableBytes; off += dc.MaxBlockBytes {
+			size := min(r.To-off, dc.MaxBlockBytes)
+			setUnreadable(p, in, off, size, changed)
+			extents, unreadable = extents+1, unreadable+size
+		}
 		if len(lost) == maxReportedRanges {
 			lost[len(lost)-1].To = r.To
 		} else {
@@ -131,11 +148,27 @@ func salvageContent(p *edit.Pass, in *command.DataInode, report func(problem str
 		for _, r := range lost {
 			texts = append(texts, fmt.Sprintf("%d bytes at offset %d", r.To-r.From, r.From))
 		}
-		report("has lost content, which now reads as zeros, within " + strings.Join(texts, ", "))
+		report("has lost content, and reads fail with EIO, within " + strings.Join(texts, ", "))
 	}
-	in.Extents, in.Allocated = 0, int64(len(in.Inline))
+	if unreadable >= maxUnreadableBytes {
+		in.Uid, in.Gid, in.Mode, in.Acl = 0, 0, file.Regular|0o600, nil
+		report("reads as zeros after the first 16 TiB of that; it is now root's, with mode 0600")
+	}
+	in.Extents, in.Allocated = extents, int64(len(in.Inline))+unreadable
 	for k, v := range p.Scan(prefix(inoKey(kindExtent, inoOf(in), 0))) {
 		in.Extents, in.Allocated = in.Extents+1, in.Allocated+loadExtent(k, v).len
+	}
+}
+
+// setUnreadable stores an extent in a block of node 0, which does not exist. The snapshots up to changed have other
+// content, and do not get it.
+func setUnreadable(p *edit.Pass, in *command.DataInode, off, size int64, changed uint64) {
+	k := extentKey(inoOf(in), off)
+	p.Set(k, encode(&command.DataExtent{
+		Len: size, Block: file.BlockID{Seq: in.Ino}.Bytes(), Layout: uint32(LayoutOf(in)), Coding: int64(codingOf(in)),
+	}))
+	if _, kept := firstVersion(p, k, changed); changed > 0 && !kept {
+		p.Set(versionKey(k, changed), nil)
 	}
 }
 

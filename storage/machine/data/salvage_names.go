@@ -17,8 +17,8 @@ import (
 const (
 	LostFile      = "is lost"
 	LostEntries   = "may lack entries, whose names are lost"
-	LostDirInode  = "has lost its owner, mode, times and settings; it is now root's, with mode 0700"
-	LostFileInode = "has lost its owner, mode, times and size, and may lack bytes anywhere; " +
+	lostDirInode  = "has lost its owner, mode, times and settings; it is now root's, with mode 0700"
+	lostFileInode = "has lost its owner, mode, times and size, and may lack bytes anywhere; " +
 		"it is now root's, with mode 0600"
 	LostAttributes = "has lost extended attributes"
 )
@@ -131,9 +131,9 @@ func Substitute(p *edit.Pass, ino file.Ino, dir bool, now int64) (problem string
 		return LostFile
 	}
 	if p.Set(inodeKey(ino), encode(in)); dir {
-		return LostDirInode
+		return lostDirInode
 	}
-	return LostFileInode
+	return lostFileInode
 }
 
 // reviveNamed gives a substitute to the lost inodes that a group's entries name.
@@ -212,6 +212,7 @@ func (s *salvage) checkEntries(p *edit.Pass) {
 		switch home := s.of(ino); {
 		case s.of(dir) != p:
 		case home.Lost(inodeKey(ino)):
+			s.keepName(p, n)
 			p.Delete(dentryKey(dir, n.Name))
 			s.report(path.Join(s.path(dir), string(n.Name)), LostFile)
 		case home.Lost(linkKey(ino, dir, n.Name)):

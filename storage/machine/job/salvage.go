@@ -15,9 +15,10 @@ import (
 
 // Salvage makes the state of a damaged backup consistent, and reports the jobs that are lost
 // (docs/design/restore.md#damage). A job is kept if its record and its latest spec are. [Restore] must follow.
-func Salvage(g edit.Group, floor uint64, report edit.Report) {
+// It tells whether records of expected sources, and of local volumes, may be lost.
+func Salvage(g edit.Group, floor uint64, report edit.Report) (sources, locals bool) {
 	if len(g.Gaps) == 0 {
-		return
+		return false, false
 	}
 	lost := map[string]bool{} // names, which no earlier run may take
 	lose := func(name string) {
@@ -47,8 +48,8 @@ func Salvage(g edit.Group, floor uint64, report edit.Report) {
 			report("/dc/jobs/.dc/ctl", "may have lost its settings, such as quotas")
 		}
 		if p.Gaps.Kinds(rowLocal) {
-			report("/dc/jobs",
-				"may have lost records of local volumes; a job that had one then starts with an empty one")
+			report("/dc/jobs", "may have lost records of local volumes; no new one is created until root runs "+
+				"`dcctl volume rm "+work.RecoveryHold.Job+"/0/"+work.RecoveryHold.Name+"`")
 		}
 		if p.Lost(key(rowState)) {
 			state := &command.JobsState{Term: floor}
@@ -61,6 +62,7 @@ func Salvage(g edit.Group, floor uint64, report edit.Report) {
 	if g.Gaps.Has(key(rowState)) {
 		g.Do(func(tx storage.Tx) { Recover(tx, floor) })
 	}
+	return g.Gaps.Kinds(rowSource), g.Gaps.Kinds(rowLocal)
 }
 
 func salvageJobs(p *edit.Pass, lose func(name string), report edit.Report) {
