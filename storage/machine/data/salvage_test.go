@@ -168,6 +168,16 @@ func TestLostVersionsCostOnlyTheirFilesInSnapshots(t *testing.T) {
 	u.sound()
 }
 
+// drawKeys returns those of a few neighbouring rows of one kind, or none.
+func drawKeys(t *rapid.T, rd storage.Reader) (keys []string) {
+	kinds := []byte{kindVersion, kindExtent, kindInode, kindDentry, kindLink, kindCatalog, kindListed, kindMaxTag}
+	for k := range rd.Scan(prefix(key(rapid.SampledFrom(kinds).Draw(t, "kind"), 0))) {
+		keys = append(keys, string(k))
+	}
+	from := rapid.IntRange(0, len(keys)).Draw(t, "from")
+	return keys[from:min(from+rapid.IntRange(1, 4).Draw(t, "rows"), len(keys))]
+}
+
 func TestASalvagedSnapshotShowsNothingFromAnotherTime(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		w := newWorld()
@@ -180,13 +190,8 @@ func TestASalvagedSnapshotShowsNothingFromAnotherTime(t *testing.T) {
 				"take":    func(rt *rapid.T) { u.takeUnpinned(file.Root, fmt.Sprint(w.now)) },
 			})
 		}
-		before, keys := w.run.Copy(), []string{""}
-		kind := rapid.SampledFrom([]byte{kindVersion, kindExtent, kindInode, kindCatalog, kindListed}).Draw(rt, "kind")
-		for k := range before.Scan(prefix(key(kind, 0))) {
-			keys = append(keys, string(k))
-		}
-		from := rapid.IntRange(0, len(keys)-1).Draw(rt, "from")
-		keys = keys[from:min(from+rapid.IntRange(1, 4).Draw(rt, "rows"), len(keys))]
+		before := w.run.Copy()
+		keys := slices.Concat(drawKeys(rt, before), drawKeys(rt, before))
 		lost := salvaged(t, func(_ int, k []byte) bool { return slices.Contains(keys, string(k)) }, w.run)
 		u.collectVersions()
 		after := w.run.Copy()
@@ -216,7 +221,9 @@ func TestASalvagedSnapshotShowsNothingFromAnotherTime(t *testing.T) {
 				}
 			}
 			for p, in := range want {
-				gone := slices.Contains(keys, string(inodeKey(inoOf(in)))) // from the live tree too
+				entry := dentryKey(file.Ino(want[path.Dir(p)].GetIno()), []byte(path.Base(p)))
+				gone := slices.Contains(keys, string(inodeKey(inoOf(in)))) || // from the live tree too
+					slices.Contains(keys, string(entry)) && len(lost) > 0
 				if got[p] == nil && got[path.Dir(p)] != nil && lost[p] == "" && !gone {
 					rt.Fatalf("%s is missing; reported: %q", p, lost)
 				}
