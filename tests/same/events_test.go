@@ -51,7 +51,10 @@ func (c *cluster) recover() {
 	c.start(c.front)
 	c.sh(c.front, `eventually test -e auth/ctl; log_in_all
 		eventually sh -c 'dcctl data check --repair || test $? = 3' # pieces are missing until nodes join
-		dcctl cert rotate`)
+		if grep -q volumes_held "$1"/recovery-*.json; then # the jobs group may have kept its majority
+			eventually dcctl volume rm .recovery/0/hold
+		fi
+		dcctl cert rotate`, c.front.dir())
 	c.join(today, c.new[members/2:members]...)
 	c.awaitNodes()
 }
@@ -64,7 +67,6 @@ func (c *cluster) replace() {
 			c.front = c.new[i]
 			c.sh(c.front, "eventually test -e auth/ctl; log_in_all")
 		}
-		c.sealLog(old)
 		c.sh(c.front, `eventually prints '^state up' cat "nodes/$2/status"
 			for volume in $(dcctl volume ls --json | jq -r "select(.type == \"local\" and .node == \"$1\").volume"); do
 				dcctl volume rm "$volume"
