@@ -81,7 +81,7 @@ func (t *term) expected(sources []work.Source) (all []*command.JobsSource, _ err
 			if source.Snapshot { // it is never created
 				continue
 			}
-			for name := source.Path; len(name) > 1; name = path.Dir(name) {
+			for name := source.Path; name != "" && name != "." && name != "/"; name = path.Dir(name) {
 				if s := job.Source(rd, name); s != nil {
 					all = append(all, s)
 				}
