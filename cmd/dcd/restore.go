@@ -154,7 +154,8 @@ func reportRestored(w io.Writer, result restore.Result) {
 		fmt.Fprintln(w, `"dcctl job start --restored" resumes them all, in order, and repeats no finished task`)
 	}
 	if len(jobs) < len(result.StoppedJobs) {
-		fmt.Fprintln(w, `the new cluster makes no backups until you run "dcctl backup schedule DEST" with a new destination`)
+		fmt.Fprintln(w, `the new cluster makes no backups until you run "dcctl backup schedule DEST" `+
+			`with a new destination`)
 	}
 	if result.MissingBlocks > 0 {
 		fmt.Fprintf(w, "the backup lacks %d blocks; \"dcctl data check\" names their files, and "+

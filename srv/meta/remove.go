@@ -216,8 +216,8 @@ func (s *Service) withdraw(ctx context.Context, t *term, n viewNode, pairs []vie
 	return dc.Errorf(dc.Again, "", "", "it is leaving its groups first")
 }
 
-// leaveAtOnce is how many decommissioned nodes one round of the controller removes. They are prepared in parallel, so the
-// round waits for only one call of Config.BeforeRemoval.
+// leaveAtOnce is how many decommissioned nodes one round of the controller removes. They are prepared in parallel, so
+// the round waits for only one call of Config.BeforeRemoval.
 const leaveAtOnce = 256
 
 // readyToLeave returns nodes that are to be decommissioned, hold nothing any more, and have copied their last lines.

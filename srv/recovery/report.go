@@ -150,7 +150,8 @@ func (r *Report) printDoubtfulVolumes(w io.Writer) {
 		slices.Concat(r.UnaskedWorkers, r.UnaskedMembers), shownPaths, printable)
 	if r.VolumesHeld {
 		fmt.Fprintf(w, "\nRecords of local volumes may be lost, so a task whose volume has none will wait. "+
-			"To give such tasks empty ones, run: dcctl volume rm %s/0/%s\n", work.RecoveryHold.Job, work.RecoveryHold.Name)
+			"To give such tasks empty ones, run: dcctl volume rm %s/0/%s\n",
+			work.RecoveryHold.Job, work.RecoveryHold.Name)
 	}
 }
 

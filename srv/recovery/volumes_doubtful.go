@@ -97,7 +97,8 @@ func (p *Plan) recordDoubtfulVolumes(tx storage.Tx, floor uint64, jobs Outcome) 
 	for _, rec := range p.known.Nodes {
 		if dc.NodeID(rec.Id) == p.self && r.VolumesHeld {
 			hold := &work.LocalVolume{
-				JobName: work.RecoveryHold.Job, Name: work.RecoveryHold.Name, ByRoot: true, Node: rec.Id, NodeName: rec.Name,
+				JobName: work.RecoveryHold.Job, Name: work.RecoveryHold.Name, ByRoot: true,
+				Node: rec.Id, NodeName: rec.Name,
 			}
 			standIns = slices.Insert(standIns, 0, hold)
 		}
@@ -155,8 +156,8 @@ func wellFormed(v *work.LocalVolume) bool {
 	return plainName.MatchString(v.JobName) && plainName.MatchString(v.Name)
 }
 
-// standInsForRoot returns a record for root of each volume whose owner is only inferred from its files, since a lost job
-// of root may have run as that user. Such a record has no directory, so root's task fails and names the path.
+// standInsForRoot returns a record for root of each volume whose owner is only inferred from its files, since a lost
+// job of root may have run as that user. Such a record has no directory, so root's task fails and names the path.
 func (p *Plan) standInsForRoot(
 	jobs storage.Reader, rec *dcpb.MetaMapNode, unlabelled []*work.LocalVolume,
 ) (standIns []*work.LocalVolume) {

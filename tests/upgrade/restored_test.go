@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// The release's restore has dropped the gids that users have from their groups, and its backups lack the log's settings.
+// The release's restore drops the gids that users have from their groups, and its backups lack the log's settings.
 func TestWhatTheReleaseHasBackedUpOrRestoredIsWhole(t *testing.T) {
 	c := withoutNodes(t)
 	first, backup := c.add("first", oldVersion, "init"), c.root+"/backup"

@@ -26,7 +26,7 @@ import (
 var storedDir = path.Join(file.JobsDir, "log-settings")
 
 const (
-	// storeTimeout is how long a change waits for /dc/data. It must also work without a quorum, and is then stored later.
+	// storeTimeout is how long a change waits for /dc/data. Without a quorum it is stored later.
 	storeTimeout = 2 * time.Second
 	// A node that hears of a change waits up to storeSpread before it looks whether the author has stored it.
 	storeSpread = 10 * time.Second

@@ -190,8 +190,8 @@ func (j *openJob) recount(tasks []*work.Task) {
 	}
 }
 
-// wasInterrupted tells whether a restore has ended the last attempt of a pending task that may not be requeued. One that
-// was being evicted has kept the reason of that, and would have failed if it had ended by itself.
+// wasInterrupted tells whether a restore has ended the last attempt of a pending task that may not be requeued. One
+// that was being evicted has kept the reason of that, and would have failed if it had ended by itself.
 func wasInterrupted(t *work.Task) bool {
 	return t.Reason == RestoreReason || t.Attempt > 0 && (t.Cause == work.Task_MOVED || t.Cause == work.Task_PREEMPTED)
 }

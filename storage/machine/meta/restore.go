@@ -59,8 +59,8 @@ func Restore(e *edit.Editor, init []byte) {
 // maxFormerMembers bounds the names that a restore adds to the map of every node.
 const maxFormerMembers = 1024
 
-// memberNames lists the names that only full members have had, latest first. A restored cluster believes the old samples
-// under those names, while a worker could have copied any.
+// memberNames lists the names that only full members have had, latest first. A restored cluster believes the old
+// samples under those names, while a worker could have copied any.
 func memberNames(r storage.Reader) []string {
 	own, _ := Group(r, dc.MetaGroup)
 	names, skip := slices.Clone(own.GetFormerMembers()), map[string]bool{}

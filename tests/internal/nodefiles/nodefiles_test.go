@@ -14,7 +14,8 @@ func TestFilesWithoutADeclarationAreFound(t *testing.T) {
 	}
 	dir := t.TempDir()
 	for _, name := range []string{
-		"map", "map.tmp", "groups/g1/any", "syslog/settings", "syslog/.settings.1", "syslog/limits", "quotas", "new/file",
+		"map", "map.tmp", "groups/g1/any", "syslog/settings", "syslog/.settings.1", "syslog/limits",
+		"quotas", "new/file",
 	} {
 		name = filepath.Join(dir, name)
 		if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil {
@@ -24,7 +25,8 @@ func TestFilesWithoutADeclarationAreFound(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if got, want := undeclared(patterns, dir, ""), []string{"new", "quotas", "syslog/limits"}; !slices.Equal(got, want) {
+	want := []string{"new", "quotas", "syslog/limits"}
+	if got := undeclared(patterns, dir, ""); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -116,7 +116,8 @@ func (target) Seed(dc.GroupID, storage.Mark) error { return nil }
 
 func (target) Found(_ context.Context, node dc.NodeID) ([]byte, error) {
 	init := &command.MetaInit{
-		Cluster: "new", Node: &command.MetaNode{Id: uint64(node)}, Groups: []*command.MetaGroup{{Id: uint64(dc.MetaGroup)}},
+		Cluster: "new", Node: &command.MetaNode{Id: uint64(node)},
+		Groups: []*command.MetaGroup{{Id: uint64(dc.MetaGroup)}},
 	}
 	return proto.Marshal(&command.MetaCommand{Version: meta.Version, Op: &command.MetaCommand_Init{Init: init}})
 }

@@ -2,7 +2,9 @@
 . recover.sh; up 4; place jobs 2 3 4; eventually has_no_former_replica 1
 trap 'kill $worker; wait $worker; dcctl --dir $C local down > /dev/null 2>&1' EXIT
 start_worker() { dcd run --dir $C/n9 2>> worker.log & worker=$!; }
-submit() { printf '#!/bin/sh\n#dc name=%s volumes=/v=local:v %s\necho run >> /v/f; wc -l < /v/f\n' "$1" "$2" > $M/jobs/new; }
+submit() {
+	printf '#!/bin/sh\n#dc name=%s volumes=/v=local:v %s\necho run >> /v/f; wc -l < /v/f\n' "$1" "$2" > $M/jobs/new
+}
 outcome() { echo $(cat $M/jobs/$1/{wait,tasks/0/stdout}); }
 lose_jobs() {
 	dcctl local stop 1; for n in 2 3 4; do dcctl local kill $n; done
