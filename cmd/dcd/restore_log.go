@@ -16,6 +16,6 @@ func keepLog(w io.Writer, dir *node.Restoring, b *backup.Backup) error {
 		return nil
 	}
 	fmt.Fprintf(w, "warning: a backup of version %s lacks the settings of /dc/log/.dc/ctl; "+
-		"old lines are kept until you write retention and retention-bytes there\n", b.Version)
+		"old lines are kept until you write retention-bytes and then retention there\n", b.Version)
 	return dir.KeepAllLogLines()
 }

@@ -136,7 +136,8 @@ func (s *Service) settingsProblem() string {
 		return "the settings cannot be stored in /dc/data, so a backup may lack them: " + (*err).Error()
 	}
 	if s.retentionUnknown() && s.sweeps() {
-		return "the restored backup lacks the log's settings; write retention and retention-bytes to /dc/log/.dc/ctl"
+		return "the restored backup lacks the log's settings; " +
+			"write retention-bytes and then retention to /dc/log/.dc/ctl"
 	}
 	return ""
 }
