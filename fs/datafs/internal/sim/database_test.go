@@ -110,10 +110,12 @@ func runDatabase(t *testing.T, seed uint64) {
 		db.alone(d, 1, true)
 	}
 	for _, r := range plan.users {
-		d := d.split()
 		if !r.busy {
-			db.working++
+			db.working++ // before any user starts, since the busy ones end when this is 0
 		}
+	}
+	for _, r := range plan.users {
+		d := d.split()
 		db.running.Go(func() { db.work(d, r) })
 	}
 	db.whileDisturbed(d, db.disturb, []dc.NodeID{3, 2}[:pick(d, 1, 1, 2)])
