@@ -177,7 +177,7 @@ func (j *Jobs) Exec(ctx context.Context, node dc.NodeID, e *work.Exec, emit func
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	return j.c.OnNode(ctx, node, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-		stream, err := dcpb.NewAttemptsClient(cc).Exec(ctx, &dcpb.AttemptsExecRequest{Header: h, Exec: e})
+		stream, err := dcpb.NewAttemptsClient(reconnecting{cc}).Exec(ctx, &dcpb.AttemptsExecRequest{Header: h, Exec: e})
 		for err == nil {
 			var out *work.ExecOutput
 			if out, err = stream.Recv(); err == nil {

@@ -27,7 +27,7 @@ func (j *Jobs) Session(
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	return j.c.OnNode(ctx, node, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-		stream, err := sessionpb.NewSessionsClient(cc).Run(ctx)
+		stream, err := sessionpb.NewSessionsClient(reconnecting{cc}).Run(ctx)
 		if err != nil {
 			return err
 		}
