@@ -67,6 +67,9 @@ func (c *cluster) replace() {
 			c.front = c.new[i]
 			c.sh(c.front, "eventually test -e auth/ctl; log_in_all")
 		}
+		if i == len(c.old)-1 { // the worker, for which a removal waits only a second
+			c.sealLog(old)
+		}
 		c.sh(c.front, `eventually prints '^state up' cat "nodes/$2/status"
 			for volume in $(dcctl volume ls --json | jq -r "select(.type == \"local\" and .node == \"$1\").volume"); do
 				dcctl volume rm "$volume"
