@@ -7,5 +7,5 @@
 // says, and in the facts of testdata/running.txt, which change in a running cluster.
 //
 // A new feature joins testdata/setup.sh. A failed test leaves both pictures in its directory, and the flag
-// -patience makes it fail sooner.
+// -settle-timeout makes it fail sooner.
 package same

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-var patience = flag.Duration("patience", stepTimeout, "how long two pictures may go on differing")
+var settleTimeout = flag.Duration("settle-timeout", stepTimeout, "how long two pictures may go on differing")
 
 // fullMembers is enough for the code 2+2, and for a recovery in which a survivor has each block.
 const fullMembers = 4
@@ -128,7 +128,7 @@ func (c *cluster) awaitSame(before picture, events ...event) (used []excuse) {
 
 func (c *cluster) await(what string, check func(picture) error) {
 	c.t.Helper()
-	for deadline := time.Now().Add(*patience); ; {
+	for deadline := time.Now().Add(*settleTimeout); ; {
 		late := time.Now().After(deadline)
 		p, err := c.takePicture()
 		if err == nil {
