@@ -96,11 +96,7 @@ func (p *Plan) recordDoubtfulVolumes(tx storage.Tx, floor uint64, jobs Outcome) 
 		len(p.lost) > 0 && (jobs == Lost || len(nodesOf) > 0 || usesLocalVolumes(tx))
 	for _, rec := range p.known.Nodes {
 		if dc.NodeID(rec.Id) == p.self && r.VolumesHeld {
-			hold := &work.LocalVolume{
-				JobName: work.RecoveryHold.Job, Name: work.RecoveryHold.Name, ByRoot: true,
-				Node: rec.Id, NodeName: rec.Name,
-			}
-			standIns = slices.Insert(standIns, 0, hold)
+			standIns = slices.Insert(standIns, 0, work.NewRecoveryHold(rec.Id, rec.Name))
 		}
 	}
 	p.Report.WorkersVolumes = p.recordFound(tx, believed)

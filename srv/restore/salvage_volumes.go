@@ -136,10 +136,8 @@ func (r *restorer) guardVolumes(e *edit.Editor) {
 		r.volumes.expect(e, r.lostSources)
 	}
 	if r.lostLocals {
-		hold := &work.LocalVolume{
-			Id: r.result.Floor, JobName: work.RecoveryHold.Job, Name: work.RecoveryHold.Name, ByRoot: true,
-			Node: uint64(r.node), NodeName: r.nodeName,
-		}
+		hold := work.NewRecoveryHold(uint64(r.node), r.nodeName)
+		hold.Id = r.result.Floor
 		e.Do(func(tx storage.Tx) { job.RecoverVolumes(tx, []*work.LocalVolume{hold}) })
 	}
 }

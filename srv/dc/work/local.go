@@ -14,6 +14,13 @@ type LocalKey struct {
 // it exists no local volume is created, since it might take the place of one of those. No job can have its name.
 var RecoveryHold = LocalKey{Job: ".recovery", Name: "hold"}
 
+// NewRecoveryHold returns the record of [RecoveryHold] on a node, without an id. Only root may remove it.
+func NewRecoveryHold(node uint64, nodeName string) *LocalVolume {
+	return &LocalVolume{
+		JobName: RecoveryHold.Job, Name: RecoveryHold.Name, ByRoot: true, Node: node, NodeName: nodeName,
+	}
+}
+
 // HeldBack says why a task does not get the volume k while [RecoveryHold] exists.
 func (k LocalKey) HeldBack() string {
 	return fmt.Sprintf("its local volume %s/%d/%s has no record, but `dcd recover` may have lost one; "+
