@@ -158,7 +158,7 @@ func runBeside(t *testing.T, busy activity, nodes []dc.NodeID) {
 		for st.Ok() && goOn() {
 			began := time.Now()
 			st = a.call(d)
-			if took := time.Since(began); took > dc.OpTimeout/2 {
+			if took := time.Since(began); took > dc.OpTimeout/5 {
 				t.Errorf("%s on %s waits for %v of virtual time", name, node, took)
 				break
 			}

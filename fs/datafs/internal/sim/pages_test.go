@@ -20,7 +20,14 @@ type page struct {
 	data                        []byte
 	upToDate, locked, inTransit bool
 	stores                      []*call // that have made it dirty
+
+	timesLocked int
+	waiters     []*int // timesLocked when each began to wait, the longest waiting first
 }
+
+// pageLockUnfairness is vm.page_lock_unfairness: how often others can take a page's lock before a waiting thread does.
+// Without that bound, a thread that writes part of a page again and again would keep it from being dropped for ever.
+const pageLockUnfairness = 5
 
 // lockPage finds or makes the page of an offset, and waits for its lock and its write-back.
 func (k *kernel) lockPage(off int64) *page {
@@ -34,8 +41,17 @@ func (k *kernel) lockPage(off int64) *page {
 	}
 }
 
+// lockIfPresent is folio_wait_bit_common, and the check that the page still belongs to the file.
 func (k *kernel) lockIfPresent(p *page) bool {
-	k.await(func() bool { return !p.locked && !p.inTransit })
+	since := p.timesLocked
+	p.waiters = append(p.waiters, &since)
+	k.await(func() bool {
+		first := p.waiters[0]
+		return !p.locked && !p.inTransit && (first == &since || p.timesLocked-*first < pageLockUnfairness)
+	})
+	p.waiters = slices.DeleteFunc(p.waiters, func(w *int) bool { return w == &since })
+	k.changed.Broadcast()
+	p.timesLocked++
 	p.locked = k.pages[p.off] == p
 	return p.locked
 }
