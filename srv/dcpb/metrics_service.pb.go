@@ -566,6 +566,7 @@ type MetricsAlert struct {
 	Problem       string                 `protobuf:"bytes,4,opt,name=problem,proto3" json:"problem,omitempty"`
 	Action        string                 `protobuf:"bytes,5,opt,name=action,proto3" json:"action,omitempty"`
 	UnlessSilent  uint64                 `protobuf:"varint,6,opt,name=unless_silent,json=unlessSilent,proto3" json:"unless_silent,omitempty"` // a node whose failure would explain this alert
+	Cause         *MetricsCause          `protobuf:"bytes,7,opt,name=cause,proto3" json:"cause,omitempty"`                                    // of background work that fails; since 0.16
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -642,6 +643,82 @@ func (x *MetricsAlert) GetUnlessSilent() uint64 {
 	return 0
 }
 
+func (x *MetricsAlert) GetCause() *MetricsCause {
+	if x != nil {
+		return x.Cause
+	}
+	return nil
+}
+
+// MetricsCause is an error. Its text is left out for readers other than administrators and its owner.
+type MetricsCause struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"` // empty if the error has none
+	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
+	Owner         uint32                 `protobuf:"varint,3,opt,name=owner,proto3" json:"owner,omitempty"`
+	Path          []byte                 `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"` // below /dc; if set, the policy must let the reader read it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetricsCause) Reset() {
+	*x = MetricsCause{}
+	mi := &file_metrics_service_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetricsCause) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetricsCause) ProtoMessage() {}
+
+func (x *MetricsCause) ProtoReflect() protoreflect.Message {
+	mi := &file_metrics_service_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetricsCause.ProtoReflect.Descriptor instead.
+func (*MetricsCause) Descriptor() ([]byte, []int) {
+	return file_metrics_service_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *MetricsCause) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *MetricsCause) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *MetricsCause) GetOwner() uint32 {
+	if x != nil {
+		return x.Owner
+	}
+	return 0
+}
+
+func (x *MetricsCause) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
 var File_metrics_service_proto protoreflect.FileDescriptor
 
 const file_metrics_service_proto_rawDesc = "" +
@@ -688,14 +765,20 @@ const file_metrics_service_proto_rawDesc = "" +
 	"\x12MetricsAlertsReply\x12+\n" +
 	"\x06alerts\x18\x01 \x03(\v2\x13.dc.v1.MetricsAlertR\x06alerts\x12*\n" +
 	"\x05rules\x18\x02 \x01(\v2\x14.dc.v1.AlertingStateR\x05rules\x12-\n" +
-	"\apending\x18\x03 \x03(\v2\x13.dc.v1.MetricsAlertR\apending\"\xaf\x01\n" +
+	"\apending\x18\x03 \x03(\v2\x13.dc.v1.MetricsAlertR\apending\"\xda\x01\n" +
 	"\fMetricsAlert\x12\x1a\n" +
 	"\bseverity\x18\x01 \x01(\tR\bseverity\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
 	"\asubject\x18\x03 \x01(\tR\asubject\x12\x18\n" +
 	"\aproblem\x18\x04 \x01(\tR\aproblem\x12\x16\n" +
 	"\x06action\x18\x05 \x01(\tR\x06action\x12#\n" +
-	"\runless_silent\x18\x06 \x01(\x04R\funlessSilent2\xd4\x01\n" +
+	"\runless_silent\x18\x06 \x01(\x04R\funlessSilent\x12)\n" +
+	"\x05cause\x18\a \x01(\v2\x13.dc.v1.MetricsCauseR\x05cause\"`\n" +
+	"\fMetricsCause\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\x12\x14\n" +
+	"\x05owner\x18\x03 \x01(\rR\x05owner\x12\x12\n" +
+	"\x04path\x18\x04 \x01(\fR\x04path2\xd4\x01\n" +
 	"\aMetrics\x12C\n" +
 	"\aCurrent\x12\x1c.dc.v1.MetricsCurrentRequest\x1a\x1a.dc.v1.MetricsCurrentReply\x12B\n" +
 	"\x06Select\x12\x1b.dc.v1.MetricsSelectRequest\x1a\x19.dc.v1.MetricsSelectReply0\x01\x12@\n" +
@@ -714,7 +797,7 @@ func file_metrics_service_proto_rawDescGZIP() []byte {
 }
 
 var file_metrics_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_metrics_service_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_metrics_service_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_metrics_service_proto_goTypes = []any{
 	(MetricsCurrentRequest_Part)(0), // 0: dc.v1.MetricsCurrentRequest.Part
 	(*MetricsCurrentRequest)(nil),   // 1: dc.v1.MetricsCurrentRequest
@@ -726,32 +809,34 @@ var file_metrics_service_proto_goTypes = []any{
 	(*MetricsAlertsRequest)(nil),    // 7: dc.v1.MetricsAlertsRequest
 	(*MetricsAlertsReply)(nil),      // 8: dc.v1.MetricsAlertsReply
 	(*MetricsAlert)(nil),            // 9: dc.v1.MetricsAlert
-	nil,                             // 10: dc.v1.MetricsSeries.LabelsEntry
-	(*Header)(nil),                  // 11: dc.v1.Header
-	(*AlertingState)(nil),           // 12: dc.v1.AlertingState
+	(*MetricsCause)(nil),            // 10: dc.v1.MetricsCause
+	nil,                             // 11: dc.v1.MetricsSeries.LabelsEntry
+	(*Header)(nil),                  // 12: dc.v1.Header
+	(*AlertingState)(nil),           // 13: dc.v1.AlertingState
 }
 var file_metrics_service_proto_depIdxs = []int32{
-	11, // 0: dc.v1.MetricsCurrentRequest.header:type_name -> dc.v1.Header
+	12, // 0: dc.v1.MetricsCurrentRequest.header:type_name -> dc.v1.Header
 	0,  // 1: dc.v1.MetricsCurrentRequest.part:type_name -> dc.v1.MetricsCurrentRequest.Part
-	11, // 2: dc.v1.MetricsSelectRequest.header:type_name -> dc.v1.Header
+	12, // 2: dc.v1.MetricsSelectRequest.header:type_name -> dc.v1.Header
 	4,  // 3: dc.v1.MetricsSelectRequest.matchers:type_name -> dc.v1.MetricsMatcher
 	6,  // 4: dc.v1.MetricsSelectReply.series:type_name -> dc.v1.MetricsSeries
-	10, // 5: dc.v1.MetricsSeries.labels:type_name -> dc.v1.MetricsSeries.LabelsEntry
-	11, // 6: dc.v1.MetricsAlertsRequest.header:type_name -> dc.v1.Header
+	11, // 5: dc.v1.MetricsSeries.labels:type_name -> dc.v1.MetricsSeries.LabelsEntry
+	12, // 6: dc.v1.MetricsAlertsRequest.header:type_name -> dc.v1.Header
 	9,  // 7: dc.v1.MetricsAlertsReply.alerts:type_name -> dc.v1.MetricsAlert
-	12, // 8: dc.v1.MetricsAlertsReply.rules:type_name -> dc.v1.AlertingState
+	13, // 8: dc.v1.MetricsAlertsReply.rules:type_name -> dc.v1.AlertingState
 	9,  // 9: dc.v1.MetricsAlertsReply.pending:type_name -> dc.v1.MetricsAlert
-	1,  // 10: dc.v1.Metrics.Current:input_type -> dc.v1.MetricsCurrentRequest
-	3,  // 11: dc.v1.Metrics.Select:input_type -> dc.v1.MetricsSelectRequest
-	7,  // 12: dc.v1.Metrics.Alerts:input_type -> dc.v1.MetricsAlertsRequest
-	2,  // 13: dc.v1.Metrics.Current:output_type -> dc.v1.MetricsCurrentReply
-	5,  // 14: dc.v1.Metrics.Select:output_type -> dc.v1.MetricsSelectReply
-	8,  // 15: dc.v1.Metrics.Alerts:output_type -> dc.v1.MetricsAlertsReply
-	13, // [13:16] is the sub-list for method output_type
-	10, // [10:13] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	10, // 10: dc.v1.MetricsAlert.cause:type_name -> dc.v1.MetricsCause
+	1,  // 11: dc.v1.Metrics.Current:input_type -> dc.v1.MetricsCurrentRequest
+	3,  // 12: dc.v1.Metrics.Select:input_type -> dc.v1.MetricsSelectRequest
+	7,  // 13: dc.v1.Metrics.Alerts:input_type -> dc.v1.MetricsAlertsRequest
+	2,  // 14: dc.v1.Metrics.Current:output_type -> dc.v1.MetricsCurrentReply
+	5,  // 15: dc.v1.Metrics.Select:output_type -> dc.v1.MetricsSelectReply
+	8,  // 16: dc.v1.Metrics.Alerts:output_type -> dc.v1.MetricsAlertsReply
+	14, // [14:17] is the sub-list for method output_type
+	11, // [11:14] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_metrics_service_proto_init() }
@@ -767,7 +852,7 @@ func file_metrics_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_metrics_service_proto_rawDesc), len(file_metrics_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   10,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -28,10 +28,18 @@ func (s *Service) Alerts(ctx context.Context) (alerts []Alert, missing []string,
 	if err != nil {
 		return nil, nil, err
 	}
+	who, _ := dc.PrincipalOf(ctx)
+	viewer := s.env.Access().Viewer(who)
+	if !viewer.SeesAllUsers() { // the nodes may be asked as the daemon, which sees all causes
+		key = who.Identity()
+	}
 	all, err := s.alerts.get(ctx, key, answerKept, func() clusterAlerts {
 		answers, missing := tree.Gather[dcpb.MetricsAlertsReply](asking, s.env.Fanout, tree.Call{
 			Method: dcpb.Metrics_Alerts_FullMethodName, Request: &dcpb.MetricsAlertsRequest{},
 		})
+		for _, answer := range answers {
+			answer.Reply.Alerts = hideCauses(viewer, answer.Reply.Alerts)
+		}
 		alerts := mergeAlerts(s.env.Name, answers, missing, s.env.KnownStatus().Groups)
 		alerts = append(alerts, ruleAlerts(answers)...)
 		slices.SortStableFunc(alerts, compareAlerts)
@@ -109,7 +117,7 @@ func sortAlerts(found []*dcpb.MetricsAlert) (alerts []Alert) {
 	for _, a := range found {
 		switch ofKind[a.Name]++; {
 		case ofKind[a.Name] <= MaxAlertsOfAKind:
-			alerts = append(alerts, Alert{Severity(a.Severity), a.Name, a.Subject, a.Problem, a.Action, nil})
+			alerts = append(alerts, Alert{Severity(a.Severity), a.Name, a.Subject, problemOf(a), a.Action, nil})
 		case ofKind[a.Name] == MaxAlertsOfAKind+1:
 			alerts = append(alerts, Alert{Severity(a.Severity), a.Name, otherSubjects, "", "see `dcctl status`", nil})
 			fallthrough

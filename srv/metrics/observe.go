@@ -112,6 +112,7 @@ func (ob *observer) observe(ctx context.Context) *observation {
 	ob.checkLimits(o, last)
 	ob.checkIngress(o, last)
 	ob.checkReceivers(o)
+	ob.checkUnattended(o)
 
 	counts := map[string]int{}
 	for _, a := range o.alerts {

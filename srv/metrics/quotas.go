@@ -56,7 +56,7 @@ func quotaAlert(subject string, used, limit any, unit string) *dcpb.MetricsAlert
 func showsAlert(v tree.Viewer, name, subject string) bool {
 	path, ok := strings.CutPrefix(subject, "/dc/")
 	if name != alertQuota || !ok {
-		return true
+		return showsFailure(v, name, subject)
 	}
 	unescaped, err := strconv.Unquote(`"` + path + `"`) // see labelValue
 	return v.Reads(path) && (err != nil || v.Reads(unescaped))

@@ -17,6 +17,9 @@ import (
 
 	dto "github.com/prometheus/client_model/go"
 	"golang.org/x/sync/errgroup"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/unattended"
 )
 
 // maxHelpBytes is how much of a scraped HELP text, or of an error, is kept.
@@ -42,6 +45,7 @@ type scrape struct {
 	total    int
 	dropped  map[string]int      // series over the limits, by job
 	notes    map[string][]string // by job: why a task is not up, or series of it are refused
+	failures map[unattended.Subject]error
 }
 
 // scrapeAll ends after half an interval, or a second if that is more. Tasks that failed last time go last, so that they
@@ -51,7 +55,7 @@ func (s *scraper) scrapeAll(ctx context.Context, tasks []Task) *scrape {
 	defer cancel()
 	result := &scrape{
 		families: familySet{}, jobs: map[string]bool{}, kept: map[string]int{}, dropped: map[string]int{},
-		notes: map[string][]string{},
+		notes: map[string][]string{}, failures: map[unattended.Subject]error{},
 		up: &dto.MetricFamily{
 			Name: new("up"), Help: new("1 if the task's metrics were scraped."), Type: dto.MetricType_GAUGE.Enum(),
 		},
@@ -146,6 +150,11 @@ func (s *scraper) add(result *scrape, t Task, text []byte, err error) bool {
 	if err != nil {
 		up.Gauge.Value = new(0.0)
 		note(fmt.Sprintf("is not scraped: %q", shorten(err.Error()))) // the error can repeat the task's text
+		// A task that is starting looks the same, so this counts as an outage.
+		result.failures[unattended.Subject{Name: t.Job, ID: t.Fence}] = &unattended.Owned{
+			Err: dc.Errorf(dc.Unavailable, "", "", "task %d: %s", t.Index, shorten(err.Error())),
+			UID: t.Owner, Path: "metrics/jobs/" + t.Job,
+		}
 		return false
 	}
 	refused := 0

@@ -59,9 +59,9 @@ func (v *server) Alerts(ctx context.Context, req *dcpb.MetricsAlertsRequest) (*d
 		last = v.s.observed.Load()
 	}
 	hidden := func(a *dcpb.MetricsAlert) bool { return !showsAlert(viewer, a.Name, a.Subject) }
-	reply := &dcpb.MetricsAlertsReply{Alerts: slices.DeleteFunc(slices.Clone(v.s.alertsOf(last)), hidden)}
+	reply := &dcpb.MetricsAlertsReply{Alerts: slices.DeleteFunc(hideCauses(viewer, v.s.alertsOf(last)), hidden)}
 	if req.BuiltInOnly {
-		reply.Pending = last.pending
+		reply.Pending = slices.DeleteFunc(hideCauses(viewer, last.pending), hidden)
 	}
 	if v.s.evaluates() && !req.BuiltInOnly {
 		reply.Rules = v.s.alerting.Firing(func(owner uint32) bool { return seesResults(viewer, owner) })

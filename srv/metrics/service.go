@@ -16,6 +16,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/dcpb"
 	"missingos/srv/metrics/history"
 	"missingos/srv/metrics/internal/alerting"
@@ -55,7 +56,8 @@ type Service struct {
 	engine  *promql.Engine
 	scraper *scraper
 
-	oldNames oldNames
+	oldNames  oldNames
+	unscraped map[unattended.Subject]error // the tasks whose last scrape failed; only for sample
 
 	// Both are nil without Config.RuleStore.
 	alerting *alerting.Service
@@ -199,6 +201,7 @@ func (s *Service) sample(ctx context.Context, at time.Time) {
 	if ctx.Err() != nil {
 		return
 	}
+	s.reportScrapes(ctx, result.failures)
 	next := &sampling{scraped: result.list(), scrapedJobs: result.jobs, notes: result.notes, dropped: result.dropped}
 	before := s.store.Blocks()
 	for job, n := range s.store.Append(at.UnixMilli(), flatten(slices.Concat(families, next.scraped))) {
@@ -210,6 +213,16 @@ func (s *Service) sample(ctx context.Context, at time.Time) {
 	if !slices.Equal(before, s.store.Blocks()) {
 		s.copier.Wake()
 	}
+}
+
+// reportScrapes also ends the failures of the tasks that have answered or are gone.
+func (s *Service) reportScrapes(ctx context.Context, failures map[unattended.Subject]error) {
+	for _, tasks := range []map[unattended.Subject]error{s.unscraped, failures} {
+		for task := range tasks {
+			unattended.Scrapes.ReportOn(ctx, s.env.Log, task, "read the job's metrics", failures[task])
+		}
+	}
+	s.unscraped = failures
 }
 
 // gather returns the families of the node's registry, with the label node where it belongs. They must not be changed.

@@ -23,6 +23,7 @@ type Task struct {
 	Adopted bool   // an earlier daemon has started it
 	Port    int    // that the spec's metrics field names; 0 if it has none
 	Usage   func() *work.Usage
+	Owner   uint32 // of the job
 	// Dial connects to a port in the task's private network. It is nil if the task is on the host's.
 	Dial func(ctx context.Context, port int) (net.Conn, error)
 }

@@ -22,6 +22,7 @@ import (
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/span"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/dcpb"
 	"missingos/srv/guard"
 	"missingos/srv/meta"
@@ -113,6 +114,7 @@ func Start(cfg Config) (_ *Node, err error) {
 	if err := cfg.fill(); err != nil {
 		return nil, err
 	}
+	cfg.Log = unattended.Track(cfg.Log)
 	n.cfg, n.log = cfg, cfg.Log
 	if n.id, err = pki.LoadIdentity(cfg.Dir); err != nil {
 		return nil, err

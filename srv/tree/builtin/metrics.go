@@ -51,6 +51,7 @@ func (b *set) measuredTasks() (tasks []metrics.Task) {
 			continue
 		}
 		task := metrics.Task{Job: t.Job, Index: t.Attempt.Task, Fence: t.Fence, Adopted: p.Adopted(), Usage: p.Usage}
+		task.Owner = t.Owner.GetUid()
 		if t.Spec != nil {
 			task.Ingress = pki.Job{Name: t.Job, UID: t.Owner.GetUid(), Host: t.Spec.Host}.IsIngress()
 			task.Service = t.Spec.Kind.Endless()
