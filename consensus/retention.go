@@ -7,6 +7,7 @@ import (
 
 	"missingos/consensus/transport"
 	"missingos/srv/dc"
+	"missingos/srv/dc/unattended"
 )
 
 // A member that the log no longer reaches needs the whole state, which can take hours. So every replica, since any may
@@ -151,7 +152,9 @@ func (g *Group) reviewLogSoon(now time.Time) {
 	}
 	g.wg.Go(func() {
 		defer r.reviewing.Store(false)
-		if err := g.reviewLog(); err != nil && g.ctx.Err() == nil {
+		err := g.reviewLog()
+		g.reportWork("cut the Raft log", err)
+		if err != nil && g.ctx.Err() == nil {
 			g.log.Warn("cannot cut the log", "err", err)
 		}
 	})
@@ -218,10 +221,17 @@ func (g *Group) checkpointSoon() {
 	}
 	g.wg.Go(func() {
 		defer g.retention.checkpointing.Store(false)
-		if err := g.cfg.Machine.Checkpoint(); err != nil {
+		err := g.cfg.Machine.Checkpoint()
+		g.reportWork("take a checkpoint", err)
+		if err != nil {
 			g.log.Warn("cannot take a checkpoint", "err", err)
 		}
 	})
+}
+
+// reportWork records the outcome of background work.
+func (g *Group) reportWork(what string, err error) {
+	unattended.Replicas.ReportOn(g.ctx, g.log, unattended.Subject{Group: g.cfg.ID}, what, err)
 }
 
 func (c *HostConfig) shortOfSpace() bool { return c.NearlyFull() || c.space().Full }

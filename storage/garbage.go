@@ -3,8 +3,10 @@ package storage
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -13,6 +15,7 @@ import (
 	"github.com/dgraph-io/badger/v4/y"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/unattended"
 )
 
 // Badger compacts by the volume written, so tombstones and old versions can stay in the way of scans for ever. A shard
@@ -161,8 +164,8 @@ func (s *Shard) compactGarbage(seen dc.Index) (again bool) {
 	if cause := g.damaged(); cause != nil && s.isCurrent(g) {
 		_ = s.replaceOrFail(cause)
 	}
-	if err != nil && !errors.Is(err, errFlattenStopped) {
-		s.cfg.Log.Warn("cannot compact deleted rows", "err", err)
+	if !errors.Is(err, errFlattenStopped) {
+		s.reportCompaction(err)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -226,7 +229,7 @@ func (s *Shard) beginCompaction(approved *generation, seen dc.Index) (run *compa
 	}
 	g.garbage.reset(upTo)
 	if err := cmp.Or(s.noticed(g, overlapErr), g.damaged()); err != nil { // reopening has verified the tables
-		s.cfg.Log.Warn("cannot compact deleted rows", "err", err)
+		s.reportCompaction(err)
 		return nil, false, nil
 	}
 	s.mu.Lock()
@@ -330,5 +333,13 @@ func (l *badgerLog) Infof(format string, _ ...any) {
 	}
 	if step := l.step.Load(); step != nil && strings.HasPrefix(format, flattenStep) {
 		(*step)()
+	}
+}
+
+func (s *Shard) reportCompaction(err error) {
+	what := "compact the deleted rows in " + filepath.Base(s.dir)
+	unattended.Replicas.Report(context.Background(), s.cfg.Log, what, err)
+	if err != nil {
+		s.cfg.Log.Warn("cannot compact deleted rows", "err", err)
 	}
 }

@@ -134,7 +134,7 @@ func (s *Shard) approveCompaction(seen dc.Index, worth bool) (approved *generati
 		s.mu.Unlock()
 		found, err := g.survey(upTo, freeBytes, s.collector.closing.Load)
 		if err = s.noticed(g, err); err != nil {
-			s.cfg.Log.Warn("cannot compact deleted rows", "err", err)
+			s.reportCompaction(err)
 		}
 		s.mu.Lock()
 		g.unrefLocked()

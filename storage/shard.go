@@ -493,6 +493,7 @@ func (s *Shard) fail(err error) {
 // Close makes a checkpoint and closes the files. It waits for views and pins to end.
 func (s *Shard) Close() error {
 	s.collector.stop()
+	s.reportCompaction(nil)
 	s.sleeper.stop()
 	s.shelf.stop()
 	s.reaper.stop()

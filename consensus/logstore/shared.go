@@ -1,6 +1,7 @@
 package logstore
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -14,6 +15,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
+	"missingos/srv/dc/unattended"
 )
 
 // SharedConfig says where a node's log lives and how much it keeps.
@@ -487,6 +489,7 @@ func (s *Shared) retire(seg *part) {
 	} else {
 		err = errors.Join(err, s.cfg.FS.Remove(seg.name))
 	}
+	unattended.Replicas.Report(context.Background(), s.cfg.Log, "remove unused segments of the Raft log", err)
 	if err != nil {
 		s.cfg.Log.Warn("cannot remove an unused segment of the log", "file", seg.name, "err", err)
 	}

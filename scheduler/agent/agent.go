@@ -18,6 +18,7 @@ import (
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/leaseclock"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/dc/work"
 )
 
@@ -375,7 +376,9 @@ func (a *Agent) prune(ctx context.Context) {
 		if !a.informed.Load() {
 			continue
 		}
-		if err := a.cfg.Runner.Prune(time.Now(), func(name string) bool { return a.find(name) != nil }); err != nil {
+		err := a.cfg.Runner.Prune(time.Now(), func(name string) bool { return a.find(name) != nil })
+		unattended.Tasks.Report(ctx, a.cfg.Log, "remove old files of tasks and unpacked images", err)
+		if err != nil {
 			a.cfg.Log.Warn("cannot remove old files of tasks", "err", err)
 		}
 	}

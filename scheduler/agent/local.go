@@ -6,6 +6,7 @@ import (
 
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/dc/work"
 )
 
@@ -39,21 +40,22 @@ func (a *Agent) deleteVolumes(ctx context.Context) {
 		a.mu.Lock()
 		removed := a.removed
 		a.mu.Unlock()
-		failed := false
+		var failed error
 		for _, v := range removed {
 			if ctx.Err() != nil || slices.Contains(a.deletedVolumes(), v.Id) {
 				continue
 			}
 			if err := keeper.DeleteLocalVolume(v); err != nil {
 				a.cfg.Log.Warn("cannot delete a local volume yet", "job", v.JobName, "err", err)
-				failed = true
+				failed = err
 				continue
 			}
 			a.mu.Lock()
 			a.deleted = append(a.deleted, v.Id)
 			a.mu.Unlock()
 		}
-		if failed && retry.Sleep(ctx, pruneEvery) {
+		unattended.Tasks.Report(ctx, a.cfg.Log, "delete a local volume", failed)
+		if failed != nil && retry.Sleep(ctx, pruneEvery) {
 			chans.Wake(a.removals)
 		}
 	}

@@ -27,6 +27,7 @@ type snapshotClient interface {
 	Snapshots(ctx context.Context, dir file.Ino) ([]file.Snapshot, error)
 	FindSnapshot(ctx context.Context, dir file.Ino, name string) (file.Snapshot, error)
 	Stat(ctx context.Context, ino file.Ino, access uint32) (file.Attr, error)
+	Path(ctx context.Context, ino file.Ino) string
 }
 
 // snapshots returns nil if there can be none.
@@ -98,7 +99,9 @@ func (s *Service) takeTemporary(ctx context.Context, want file.Snapshot) (file.S
 // tendTemporary cleans up after clones that have died. It has no timer while there are no temporary snapshots.
 func (s *Service) tendTemporary(ctx context.Context, r replica.Replica, t *term) {
 	for retry.Sleep(ctx, scheduleRetry) {
-		if !s.dropAbandoned(ctx, r) {
+		left, err := s.dropAbandoned(ctx, r)
+		s.report(ctx, r, "drop the snapshots of abandoned clones", err)
+		if !left {
 			select {
 			case <-ctx.Done():
 			case <-t.cataloged:
@@ -109,10 +112,10 @@ func (s *Service) tendTemporary(ctx context.Context, r replica.Replica, t *term)
 
 // dropAbandoned drops the temporary snapshots whose staging directories are gone, and tells whether any may be left.
 // Only data/0 has any to look at.
-func (s *Service) dropAbandoned(ctx context.Context, r replica.Replica) (left bool) {
+func (s *Service) dropAbandoned(ctx context.Context, r replica.Replica) (left bool, failed error) {
 	var all []*command.DataSnapshot
-	if r.Local(func(rd storage.Reader) error { all = data.Snapshots(rd, 0); return nil }) != nil {
-		return true
+	if err := r.Local(func(rd storage.Reader) error { all = data.Snapshots(rd, 0); return nil }); err != nil {
+		return true, err
 	}
 	ctx, cancel := context.WithTimeout(asSystem(ctx), askTimeout)
 	defer cancel()
@@ -124,10 +127,13 @@ func (s *Service) dropAbandoned(ctx context.Context, r replica.Replica) (left bo
 		left = true
 		a, err := s.snapshots().Stat(ctx, file.Ino(staging), 0)
 		if errors.Is(err, dc.Stale) || err == nil && a.Nlink == 0 {
-			_ = s.snapshots().DropSnapshot(ctx, file.Ino(x.Root), string(x.Name)) // it is looked for again
+			err = s.snapshots().DropSnapshot(ctx, file.Ino(x.Root), string(x.Name))
+		}
+		if err != nil && !errors.Is(err, dc.NotFound) {
+			failed = err // it is looked for again
 		}
 	}
-	return left
+	return left, failed
 }
 
 // cloneChecks is how many entries of a step are checked at a time. Each check may ask other groups.

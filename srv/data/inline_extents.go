@@ -70,7 +70,8 @@ func (s *Service) tendInline(ctx context.Context, r replica.Replica, t *term) {
 		if at != clean || before > 0 {
 			var err error
 			left, err = s.moveInline(ctx, r)
-			if s.report(ctx, r, "inline extents", err); err != nil { // writers are to meet the failure themselves
+			s.report(ctx, r, "move inline extents to blocks", err)
+			if err != nil { // writers are to meet the failure themselves
 				left, rest = maxInlineExtentBytes, compactBackoff
 			}
 			t.inlineBytes.Add(left - before)

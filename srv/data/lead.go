@@ -14,6 +14,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/replica"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -137,7 +138,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 			}
 		}
 		s.openFiles(r.Group()).expire()
-		s.report(ctx, r, "delegations", s.tendDelegations(ctx, r, t))
+		s.report(ctx, r, "end the delegations of write-back", s.tendDelegations(ctx, r, t))
 		s.sweep(ctx, r, t)
 	}
 }
@@ -149,21 +150,22 @@ func (s *Service) sweep(ctx context.Context, r replica.Replica, t *term) {
 		return
 	}
 	pruned, err := s.prune(ctx, r, t)
-	s.report(ctx, r, "prune", err)
+	s.report(ctx, r, "remove trees", err)
 	purged := false
 	if !t.sparing() {
 		purged, err = s.purge(ctx, r, t)
-		s.report(ctx, r, "purge", err)
+		s.report(ctx, r, "purge removed files", err)
 	}
 	collected, err := s.collect(ctx, r, t)
-	s.report(ctx, r, "garbage", err)
+	s.report(ctx, r, "list deleted blocks", err)
 	if pruned && purged && collected {
 		t.swept = at
 	}
 }
 
-// report logs what a sweep could not do; the next one tries again.
+// report records the outcome of a sweep, and logs what it could not do; the next one tries again.
 func (s *Service) report(ctx context.Context, r replica.Replica, sweep string, err error) {
+	unattended.Files.ReportOn(ctx, s.cfg.Log, unattended.Subject{Group: r.Group()}, sweep, err)
 	if err != nil && ctx.Err() == nil && !errors.Is(err, dc.WrongEpoch) {
 		s.cfg.Log.Warn("data sweep stopped early", "group", r.Group(), "sweep", sweep, "err", err)
 	}
@@ -289,6 +291,7 @@ func (s *Service) collect(ctx context.Context, r replica.Replica, t *term) (clea
 		}
 		all.Go(func() error {
 			done[i], errs[i] = s.collectAt(ctx, r, n, t.care != nil && t.care.Member(n).Removed)
+			s.reportDeletion(ctx, r, t, n, errs[i])
 			return nil
 		})
 	}
@@ -297,11 +300,19 @@ func (s *Service) collect(ctx context.Context, r replica.Replica, t *term) (clea
 		if errs[i] != nil {
 			t.quiet[n] = time.Now().Add(deleteBackoff)
 		}
-		if errors.Is(errs[i], dc.Busy) { // it keeps what it has just fetched, for a while
-			errs[i] = nil
-		}
 	}
-	return !slices.Contains(done, false), errors.Join(errs...)
+	return !slices.Contains(done, false), nil
+}
+
+// reportDeletion records how deleting blocks on a node went. A node that is down has an alert of its own.
+func (s *Service) reportDeletion(ctx context.Context, r replica.Replica, t *term, n dc.NodeID, err error) {
+	if errors.Is(err, dc.Busy) { // it keeps what it has just fetched, for a while
+		err = nil
+	}
+	if err != nil && t.care != nil && !t.care.Member(n).Up {
+		err = nil
+	}
+	s.report(ctx, r, "delete blocks on node "+n.String(), err)
 }
 
 // collectAt has one node delete its garbage, and tells whether none is left. It stops after sweepEvery, so that files are purged meanwhile. What is on a

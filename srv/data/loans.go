@@ -73,7 +73,7 @@ func (s *Service) tendLoans(ctx context.Context, r replica.Replica, t *term) {
 		if seen, err = s.tendOnce(ctx, r, t, seen); err == nil && len(seen) == 0 {
 			clean = at
 		}
-		s.report(ctx, r, "loans", err)
+		s.report(ctx, r, "finish changes across groups", err)
 	}
 }
 

@@ -59,8 +59,9 @@ func (s *Service) Move(ctx context.Context, q *dcpb.DataMoveRequest) (*dcpb.Data
 // tendMoves moves slots, one at a time, for as long as this node leads. Before each it brings to an end what is left of the last, whoever began that.
 func (s *Service) tendMoves(ctx context.Context, r replica.Replica, t *term) {
 	for ctx.Err() == nil {
-		if err := s.endMove(ctx, r); err != nil {
-			s.report(ctx, r, "move", err)
+		err := s.endMove(ctx, r)
+		s.report(ctx, r, "finish a move to another group", err)
+		if err != nil {
 			retry.Sleep(ctx, tendEvery)
 			continue
 		}

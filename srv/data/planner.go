@@ -16,6 +16,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
@@ -293,7 +294,11 @@ func (p *planner) change(ctx context.Context, what string, limit time.Duration, 
 	}
 	p.say("under way: " + what)
 	began, outcome := time.Now(), "done"
-	if err := do(attempt); err == nil {
+	err := do(attempt)
+	if !errors.Is(attempt.Err(), context.Canceled) {
+		unattended.Files.Report(ctx, p.log, "make the changes of the data planner", err)
+	}
+	if err == nil {
 		p.log.Info("the data planner made a change", "what", what, "took", time.Since(began))
 	} else if outcome = err.Error(); !errors.Is(attempt.Err(), context.Canceled) {
 		p.log.Warn("the data planner could not make a change", "what", what, "err", err)

@@ -27,9 +27,9 @@ func (s *Service) tendLayouts(ctx context.Context, r replica.Replica, t *term) {
 		if ino, err = nextRelayout(r, ino); ino != 0 {
 			err = s.relayoutStep(ctx, r, ino)
 		}
+		s.report(ctx, r, "apply changed settings to files", err)
 		switch {
 		case err != nil:
-			s.report(ctx, r, "relayout", err)
 			retry.Sleep(ctx, relayoutBackoff)
 		case ino != 0:
 			retry.Sleep(ctx, min(time.Since(began), relayoutBackoff))

@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"missingos/srv/dc"
@@ -51,17 +53,27 @@ func (t *term) hearSchedules(events []any) {
 // tendSchedules takes and drops the scheduled snapshots of the group's directories. It has no timer while there are
 // no schedules.
 func (s *Service) tendSchedules(ctx context.Context, r replica.Replica, t *term) {
+	changed := make(chan struct{}, 1)
+	var warning sync.WaitGroup
+	defer warning.Wait()
+	warning.Go(func() { s.warnOfLimits(ctx, r, changed) })
 	var turns map[schedule]turn
 	for ctx.Err() == nil {
 		var due []time.Time
-		var err error
-		turns, err = s.takeTurns(ctx, r, turns)
-		s.report(ctx, r, "schedules", err)
+		next, err := s.takeTurns(ctx, r, turns)
+		s.report(ctx, r, "read the schedules of snapshots", err)
+		if err == nil {
+			if !maps.EqualFunc(turns, next, func(turn, turn) bool { return true }) {
+				s.endFailures(ctx, turns, next)
+				chans.Wake(changed)
+			}
+			turns = next
+		}
 		for _, next := range turns {
 			due = append(due, next.due)
 		}
 		if err != nil {
-			due = append(due, time.Now().Add(scheduleRetry))
+			due = []time.Time{time.Now().Add(scheduleRetry)}
 		}
 		var timer <-chan time.Time
 		if len(due) > 0 {
@@ -71,6 +83,19 @@ func (s *Service) tendSchedules(ctx context.Context, r replica.Replica, t *term)
 		case <-ctx.Done():
 		case <-timer:
 		case <-t.rescheduled:
+		}
+	}
+}
+
+// endFailures ends the alerts of the directories that no longer have a schedule in this group.
+func (s *Service) endFailures(ctx context.Context, was, is map[schedule]turn) {
+	scheduled := map[file.Ino]bool{}
+	for plan := range is {
+		scheduled[plan.dir] = true
+	}
+	for plan := range was {
+		if !scheduled[plan.dir] {
+			s.reportTurn(ctx, plan.dir, nil)
 		}
 	}
 }
@@ -92,7 +117,12 @@ func (s *Service) takeTurns(ctx context.Context, r replica.Replica, was map[sche
 		}
 		began, next := time.Now(), was[plan]
 		if wait := next.due.Sub(began); wait <= 0 || wait > plan.every { // or the clock has been set back
+			unsynced := s.snapshots().SyncDisks(asSystem(ctx), dir)
+			if unsynced != nil && ctx.Err() == nil {
+				s.cfg.Log.Warn("a scheduled snapshot may lack the last writes to a disk", "inode", dir, "err", unsynced)
+			}
 			err := s.takeTurn(ctx, r, plan, began)
+			s.reportTurn(ctx, dir, cmp.Or(err, dc.Wrap(unsynced, "sync the disks", "")))
 			if err != nil && !next.failed && ctx.Err() == nil {
 				s.cfg.Log.Warn("a scheduled snapshot failed and will be tried again", "inode", dir, "err", err)
 			}
@@ -122,9 +152,6 @@ func scheduleOf(view func(func(storage.Reader) error) error, dir file.Ino) (plan
 
 // takeTurn takes a snapshot unless the present interval has one, and then drops the oldest scheduled ones.
 func (s *Service) takeTurn(ctx context.Context, r replica.Replica, plan schedule, now time.Time) error {
-	if err := s.snapshots().SyncDisks(asSystem(ctx), plan.dir); err != nil && ctx.Err() == nil {
-		s.cfg.Log.Warn("a scheduled snapshot may lack the last writes to a disk", "inode", plan.dir, "err", err)
-	}
 	ctx, cancel := context.WithTimeout(asSystem(ctx), dc.OpTimeout)
 	defer cancel()
 	// A deposed leader must not act on a schedule that has been changed since.

@@ -267,7 +267,7 @@ func (s *Service) tendCatalog(ctx context.Context, c *catalog) {
 		attempt, cancel := context.WithTimeout(ctx, dc.OpTimeout)
 		err := c.inTurn(attempt, func() error { return nil })
 		cancel()
-		if s.report(ctx, c.r, "snapshots", err); err != nil {
+		if s.report(ctx, c.r, "publish the list of snapshots", err); err != nil {
 			retry.Sleep(ctx, sweepEvery)
 			continue
 		}

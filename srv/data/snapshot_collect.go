@@ -147,10 +147,12 @@ func (c *collector) reviewSince(ctx context.Context, id file.SnapshotID) {
 // reviewPaced rests for as long as the batch took. A batch that fails is left for the next round.
 func (c *collector) reviewPaced(ctx context.Context, batch []data.Kept) {
 	began := time.Now()
-	if err := c.review(ctx, batch); err != nil {
-		if c.later.add(batch...); !errors.Is(err, dc.Stale) { // a group has a newer or older list
-			c.s.report(ctx, c.r, "versions", err)
-		}
+	err := c.review(ctx, batch)
+	if err != nil {
+		c.later.add(batch...)
+	}
+	if !errors.Is(err, dc.Stale) { // a group has a newer or older list
+		c.s.report(ctx, c.r, "free the data of dropped snapshots", err)
 	}
 	retry.Sleep(ctx, min(time.Since(began), sweepEvery))
 }

@@ -58,12 +58,14 @@ func (s *Service) tendTrash(ctx context.Context, r replica.Replica, t *term) {
 			var expired []*command.DataExpire
 			err := r.Local(func(rd storage.Reader) error { expired = k.findExpired(rd, now.UnixNano()); return nil })
 			seen, restUntil = at, now.Add(trashRest*time.Since(now))
-			s.report(ctx, r, "trash", cmp.Or(err, k.expire(ctx, expired)))
+			s.report(ctx, r, "empty the trash", cmp.Or(err, k.expire(ctx, expired)))
 		}
-		s.report(ctx, r, "trash", k.surveyTrashes(ctx))
+		s.report(ctx, r, "find the trashes", k.surveyTrashes(ctx))
+		var err error
 		if k.due != never {
-			s.report(ctx, r, "trash", k.makeRoom(ctx))
+			err = k.makeRoom(ctx)
 		}
+		s.report(ctx, r, "empty the trash early", err)
 	}
 }
 

@@ -50,7 +50,7 @@ func (s *Service) tendChanges(ctx context.Context, r replica.Replica, l *changeL
 			return
 		case <-l.work:
 			if !l.stopIfUnused() {
-				s.report(ctx, r, "watch", s.recordChanges(ctx, r, l))
+				s.report(ctx, r, "record changes for watchers", s.recordChanges(ctx, r, l))
 			}
 		}
 	}

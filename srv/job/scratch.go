@@ -38,11 +38,14 @@ func (t *term) removeScratches(ctx context.Context) {
 		all := maps.Clone(t.scratches)
 		t.mu.Unlock()
 		var retry <-chan time.Time
+		var failed error
 		for id, s := range all {
 			if !t.removeScratch(ctx, id, s) {
 				retry = time.After(time.Second)
+				failed = dc.Errorf(dc.Unavailable, "", s.path, "the removal does not finish")
 			}
 		}
+		t.reportWork(ctx, "remove the scratch files of a job", failed)
 		select {
 		case <-t.newScratch:
 		case <-retry:

@@ -12,6 +12,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/account"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
@@ -145,6 +146,9 @@ func (s *Service) Kind() replica.Kind {
 	}
 }
 
+// steadyAfter is how long the scheduler must run until its earlier failures no longer count.
+const steadyAfter = 10 * time.Second
+
 func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	for wait := retryPause; ctx.Err() == nil; retry.Sleep(ctx, wait) {
 		if s.cfg.Allowed() != nil {
@@ -152,7 +156,13 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 		}
 		t := newTerm(&s.cfg, r)
 		s.term.Store(t)
+		report := func(err error) {
+			unattended.Jobs.ReportOn(ctx, s.cfg.Log, unattended.Subject{Group: r.Group()}, "run the scheduler", err)
+		}
+		steady := time.AfterFunc(steadyAfter, func() { report(nil) })
 		err := t.run(ctx)
+		steady.Stop()
+		report(err)
 		s.term.CompareAndSwap(t, nil)
 		if ctx.Err() == nil {
 			s.cfg.Log.Warn("the scheduler is restarting", "err", err)

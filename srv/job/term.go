@@ -15,6 +15,7 @@ import (
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/policy"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/dc/work"
 	"missingos/srv/internal/backupjob"
 	"missingos/srv/replica"
@@ -309,6 +310,7 @@ func (t *term) purge(ctx context.Context) {
 				_, err = t.insist(ctx, &command.JobsCommand{Op: &command.JobsCommand_Purge{Purge: ids[0]}})
 			}
 		}
+		t.reportWork(ctx, "remove old jobs", err)
 		if err != nil && ctx.Err() == nil {
 			t.cfg.Log.Warn("cannot remove old jobs yet", "err", err)
 		}
@@ -333,4 +335,9 @@ func (n news) tell(id uint64) {
 		close(c)
 		delete(n, id)
 	}
+}
+
+// reportWork records the outcome of background work.
+func (t *term) reportWork(ctx context.Context, what string, err error) {
+	unattended.Jobs.ReportOn(ctx, t.cfg.Log, unattended.Subject{Group: t.replica.Group()}, what, err)
 }

@@ -401,6 +401,7 @@ func (t *term) sweepVolumes(ctx context.Context) {
 			err = errors.Join(t.sweepDisks(bounded), t.revokeVolumes(bounded, unused))
 			cancel()
 		}
+		t.reportWork(ctx, "remove unused volumes", err)
 		if err != nil && ctx.Err() == nil {
 			t.cfg.Log.Warn("cannot remove the records of unused volumes yet", "err", err)
 		}

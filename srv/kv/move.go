@@ -132,7 +132,9 @@ func (v *mover) restAfterFailure(table uint64) time.Duration {
 // runMoves does the moves that are asked for until ctx ends, each after the one before is finished, whoever began that.
 func (t *term) runMoves(ctx context.Context) {
 	for ctx.Err() == nil {
-		if err := t.finishMove(ctx); err != nil {
+		err := t.finishMove(ctx)
+		t.reportWork(ctx, 0, "finish the move of a range", err)
+		if err != nil {
 			if ctx.Err() == nil {
 				t.cfg.Log.Warn("a move of a range is not finished yet", "group", t.r.Group().String(), "err", err)
 			}

@@ -3,6 +3,7 @@ package kv
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -11,6 +12,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/internal/gate"
 	"missingos/srv/replica"
 	"missingos/srv/sharedquota"
@@ -99,11 +101,17 @@ func (c *chore) take(nowMs int64) (tables []uint64, wait time.Duration) {
 	return tables, time.Duration(waitMs) * time.Millisecond
 }
 
+// reportWork records the outcome of background work. table is 0 for that of the whole group.
+func (t *term) reportWork(ctx context.Context, table uint64, what string, err error) {
+	unattended.Tables.ReportOn(ctx, t.cfg.Log, unattended.Subject{Group: t.r.Group(), ID: table}, what, err)
+}
+
 func (t *term) run(ctx context.Context, c *chore) {
 	for ctx.Err() == nil {
 		tables, wait := c.take(t.r.Clock())
 		for _, table := range tables {
 			again, err := c.do(ctx, table)
+			t.reportWork(ctx, table, fmt.Sprintf("run the task %q of its tables", c.what), err)
 			if err != nil && ctx.Err() == nil {
 				t.cfg.Log.Warn("a background task of tables failed and will be retried",
 					"chore", c.what, "group", t.r.Group().String(), "table", table, "err", err)

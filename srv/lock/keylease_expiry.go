@@ -190,7 +190,11 @@ func (t *term) expireLease(ctx context.Context, c *command.KeyLeaseRevoke) {
 		attempt, cancel := context.WithTimeout(ctx, proposeTimeout)
 		_, err := t.proposeLease(attempt, t.replica.NewID(), lock.Command(c), c.Id)
 		cancel()
-		if err == nil || errors.Is(err, dc.KeyLeaseNotFound) || !retry.Sleep(ctx, retryAfter) {
+		if errors.Is(err, dc.KeyLeaseNotFound) {
+			err = nil
+		}
+		t.reportWork("end expired leases", err)
+		if err == nil || !retry.Sleep(ctx, retryAfter) {
 			return
 		}
 	}

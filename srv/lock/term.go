@@ -13,6 +13,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/internal/gate"
 	"missingos/srv/replica"
 	"missingos/srv/shortlease"
@@ -43,6 +44,8 @@ type term struct {
 	over    <-chan struct{} // closed at its end
 	watches atomic.Int64
 	gate    *gate.Gate
+
+	reportWork func(what string, err error) // records the outcome of housekeeping
 
 	dirs        *shortlease.Dirs
 	shortLeases shortlease.Table
@@ -86,6 +89,9 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 		replica: r, lean: s.lean, over: ctx.Done(), leases: map[uint64]*lease{}, reap: map[uint64]bool{}, due: map[string]int64{},
 		waiters: map[waiter]chan struct{}{}, woken: make(chan struct{}, 1), crowded: true,
 		keyLeases: newKeyLeases(),
+		reportWork: func(what string, err error) {
+			unattended.Locks.ReportOn(ctx, s.log, unattended.Subject{Group: r.Group()}, what, err)
+		},
 	}
 	t.keyCommands, t.keyScans = semaphore.NewWeighted(keyCommandSlots), semaphore.NewWeighted(keyScans)
 	t.dirs = shortlease.NewDirs(r, ctx.Done(), isDir)
@@ -315,13 +321,15 @@ func maxTime(a, b time.Time) time.Time {
 func (t *term) expire(id uint64, req dc.RequestID) func(context.Context) {
 	epoch := t.epoch
 	return func(ctx context.Context) {
-		_, _ = t.do(ctx, req, &command.LockEndSession{Session: id, Lost: true, Epoch: epoch})
+		_, err := t.do(ctx, req, &command.LockEndSession{Session: id, Lost: true, Epoch: epoch})
+		t.reportWork("end expired sessions", err)
 	}
 }
 
 func (t *term) reapOne(id uint64) func(context.Context) {
 	return func(ctx context.Context) {
 		res, err := t.do(ctx, t.replica.NewID(), &command.LockReap{Session: id})
+		t.reportWork("release the locks of ended sessions", err)
 		if err != nil {
 			retry.Sleep(ctx, retryAfter)
 			return
@@ -338,6 +346,7 @@ func (t *term) advance(path string) func(context.Context) {
 	at := t.due[path]
 	return func(ctx context.Context) {
 		res, err := t.do(ctx, t.replica.NewID(), &command.LockAdvance{Path: path})
+		t.reportWork("grant locks to their waiters", err)
 		if err != nil || res.More {
 			retry.Sleep(ctx, retryAfter/10)
 			return

@@ -11,6 +11,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/storage"
@@ -114,10 +115,14 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	tick := time.NewTicker(controlEvery)
 	defer tick.Stop()
 	for {
-		if err := s.control(ctx, t); err != nil && ctx.Err() == nil && !errors.Is(err, dc.NotLeader) {
+		err := s.control(ctx, t)
+		s.reportWork(ctx, "place the replicas", err)
+		if err != nil && ctx.Err() == nil && !errors.Is(err, dc.NotLeader) {
 			s.cfg.Log.Warn("cannot complete the placement of replicas", "err", err)
 		}
-		if err := s.advanceRotation(ctx, t); err != nil && ctx.Err() == nil && !errors.Is(err, dc.NotLeader) {
+		err = s.advanceRotation(ctx, t)
+		s.reportWork(ctx, "advance the rotation of the authority", err)
+		if err != nil && ctx.Err() == nil && !errors.Is(err, dc.NotLeader) {
 			s.cfg.Log.Warn("cannot advance the rotation of the authority", "err", err)
 		}
 		// A new leader is woken by the first heartbeat of every node. The rest keeps that from being a pass for each.
@@ -375,4 +380,9 @@ func (t *term) superfluousLocked(g dc.GroupID, n dc.NodeID) bool {
 		return false
 	}
 	return !slices.ContainsFunc(r.Members, func(m *dcpb.MetaMember) bool { return dc.NodeID(m.Node) == n })
+}
+
+// reportWork records the outcome of background work.
+func (s *Service) reportWork(ctx context.Context, what string, err error) {
+	unattended.Cluster.ReportOn(ctx, s.cfg.Log, unattended.Subject{Group: dc.MetaGroup}, what, err)
 }

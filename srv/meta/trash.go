@@ -156,7 +156,9 @@ func (s *Service) emptyTrash(ctx context.Context, t *term) {
 		}
 		due, onFullDisks := t.dueTrash(entries)
 		due = append(due, onFullDisks[:evict.take(len(onFullDisks))]...)
-		if err = cmp.Or(err, s.finishTrash(ctx, t, due)); err != nil && ctx.Err() == nil {
+		err = cmp.Or(err, s.finishTrash(ctx, t, due))
+		s.reportWork(ctx, "empty the trash of tables and topics", err)
+		if err != nil && ctx.Err() == nil {
 			s.cfg.Log.Warn("cannot empty the trash of tables and topics; will retry", "err", err)
 		}
 		stale = s.awaitTrash(ctx, len(entries) == 0 && err == nil) || err != nil

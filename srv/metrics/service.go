@@ -135,7 +135,7 @@ func historyConfig(cfg Config, dir string) history.Config {
 // newCopier copies the blocks of a store, which must be open before the copier runs.
 func newCopier(env *tree.Env, to *segment.Archive, of history.Config, store func() *history.Store) *segment.Copier {
 	return segment.NewCopier(segment.Config{
-		Archive: to, Node: env.Name, Dir: of.Dir, Now: env.Now,
+		Archive: to, Node: env.Name, Dir: of.Dir, Now: env.Now, Log: env.Log,
 		Sealed:    func() []segment.File { return sealed(store()) },
 		Retention: func() segment.Retention { return segment.Retention{Age: of.Retention, Bytes: of.MaxBytes} },
 		Sweeps:    func() bool { _, err := env.Replicas.Leading(dc.MetaGroup); return err == nil },

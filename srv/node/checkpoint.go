@@ -28,7 +28,9 @@ func (n *Node) checkpointMeta(ctx context.Context) {
 		if !due || m.right() != nil || n.space.isFull() || descriptorShortage(descriptorReserve) != "" {
 			return // a checkpoint that fails stops the shard
 		}
-		if err := m.shard.Checkpoint(); err != nil {
+		err := m.shard.Checkpoint()
+		n.reportReplica(ctx, m.id, "take a checkpoint", err)
+		if err != nil {
 			n.log.Info("cannot checkpoint the replica of meta", "err", err)
 		}
 	})

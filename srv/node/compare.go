@@ -38,10 +38,19 @@ func (n *Node) compare(ctx context.Context) {
 	up := func(id dc.NodeID) bool { return !n.directory.isDown(id) }
 	everyBySize(ctx, min(max(period/compareLook, time.Millisecond), compareAgain), func(large bool) {
 		for _, m := range n.replicas.all() {
+			const what = "compare the replicas"
+			if !m.group.IsLeader() {
+				n.reportReplica(ctx, m.id, what, nil)
+			}
 			if !m.comparisonDue(period, up) || m.shard.Stats().Large() != large {
 				continue
 			}
-			if _, err := m.group.Compare(ctx); err != nil && ctx.Err() == nil && !errors.Is(err, dc.Busy) {
+			_, err := m.group.Compare(ctx)
+			if errors.Is(err, dc.Busy) {
+				continue
+			}
+			n.reportReplica(ctx, m.id, what, err)
+			if err != nil && ctx.Err() == nil {
 				n.log.Info("cannot compare the replicas", "group", m.id.String(), "err", err)
 			}
 		}

@@ -11,6 +11,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
 )
@@ -74,7 +75,9 @@ func (d *directory) keepSaved(ctx context.Context, changes <-chan struct{}) {
 		}
 		changes = d.changes()
 		m := d.snapshot()
-		if err := saveMap(d.dir, m); err != nil {
+		err := saveMap(d.dir, m)
+		unattended.LocalState.Report(ctx, d.log, "save the cluster map", err)
+		if err != nil {
 			d.log.Warn("cannot save the cluster map", "err", err)
 		}
 		select {

@@ -15,6 +15,7 @@ import (
 	"missingos/consensus"
 	"missingos/srv/dc"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/dcpb"
 )
 
@@ -179,8 +180,10 @@ func (n *Node) dropReplicas(ctx context.Context, groups []uint64) {
 		if m, open := n.replicas.member(g); open && m.isEssential(n.id.Node) {
 			continue // the order is older than a recovery
 		}
-		ctx, cancel := context.WithTimeout(ctx, changeTimeout)
-		if err := n.replicas.destroy(ctx, g); err != nil {
+		attempt, cancel := context.WithTimeout(ctx, changeTimeout)
+		err := n.replicas.destroy(attempt, g)
+		unattended.Replicas.Report(ctx, n.log, "remove its former replica of "+rec.Name, err)
+		if err != nil {
 			n.log.Warn("cannot destroy a replica", "group", g.String(), "err", err)
 		}
 		cancel()

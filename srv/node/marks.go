@@ -7,6 +7,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/dcpb"
 )
 
@@ -92,7 +93,9 @@ func (n *Node) exchangeMarks(ctx context.Context, stopping bool) {
 func (n *Node) advanceMarks(ctx context.Context) {
 	var before, last uint64
 	every(ctx, markEvery, func() {
-		if err := n.greeter.marks.sync(); err != nil {
+		err := n.greeter.marks.sync()
+		unattended.LocalState.Report(ctx, n.log, "sync the marks of its peers", err)
+		if err != nil {
 			n.log.Warn("cannot sync the marks of peers", "err", err)
 		}
 		// The mark advances once more after the last write, which may not have been on disk when it first did.

@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/unattended"
 )
 
 // scrubReplicas verifies the files of this node's replicas, including followers and hibernated ones.
@@ -18,9 +19,19 @@ func (n *Node) scrubReplicas(ctx context.Context) {
 			if ctx.Err() != nil || m.group.Rebuilding() != "" || m.shard.Stats().Large() != large {
 				continue
 			}
-			if err := m.shard.Scrub(ctx); err != nil && ctx.Err() == nil && dc.KindOf(err) != dc.Corrupt {
+			err := m.shard.Scrub(ctx)
+			if err != nil && dc.KindOf(err) == dc.Corrupt { // the replica is rebuilt
+				err = nil
+			}
+			n.reportReplica(ctx, m.id, "scrub its replica", err)
+			if err != nil && ctx.Err() == nil {
 				n.log.Info("cannot scrub a replica", "group", m.id.String(), "err", err)
 			}
 		}
 	})
+}
+
+// reportReplica records the outcome of background work on this node's replica of a group.
+func (n *Node) reportReplica(ctx context.Context, g dc.GroupID, what string, err error) {
+	unattended.Replicas.ReportOn(ctx, n.log, unattended.Subject{Group: g}, what, err)
 }

@@ -15,6 +15,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/reserve"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/internal/blockcache"
 )
 
@@ -353,7 +354,9 @@ func (s *space) watch(ctx context.Context) {
 			s.descriptors = descriptorShortage(2 * descriptorReserve)
 		}
 		s.mu.Unlock()
-		if err := s.measure(needed); err != nil {
+		err := s.measure(needed)
+		unattended.LocalState.Report(ctx, s.log, "measure its free space", err)
+		if err != nil {
 			s.log.Warn("cannot measure the free space", "err", err)
 		}
 		needed = s.state.Load().needsBallast()

@@ -156,6 +156,19 @@ func removeDurably(path string) error {
 // Audit adds a line about a bucket, or with "" about all, to the cluster's audit. The result "started" announces a new
 // policy, and fails with errors.ErrUnsupported until the cluster's upgrade is finalized.
 func (s State) Audit(act, bucket, result string) error {
+	return s.tellDaemon(map[string]string{"act": act, "bucket": bucket, "result": result})
+}
+
+// ReportWork tells the daemon the outcome of background work, for its alerts. work completes "cannot ...".
+func (s State) ReportWork(work string, outcome error) error {
+	request := map[string]string{"work": work}
+	if outcome != nil {
+		request["error"] = fmt.Sprintf("%.500v", outcome)
+	}
+	return s.tellDaemon(request)
+}
+
+func (s State) tellDaemon(request map[string]string) error {
 	path := filepath.Join(s.Mount, AuditFile)
 	const flags = syscall.O_RDWR | syscall.O_APPEND | syscall.O_CLOEXEC
 	fd, err := syscall.Open(path, flags, 0) // os.OpenFile would poll the file
@@ -170,7 +183,7 @@ func (s State) Audit(act, bucket, result string) error {
 	}
 	f := os.NewFile(uintptr(fd), path)
 	defer f.Close()
-	if err := json.NewEncoder(f).Encode(map[string]string{"act": act, "bucket": bucket, "result": result}); err != nil {
+	if err := json.NewEncoder(f).Encode(request); err != nil {
 		return err
 	}
 	_, err = io.ReadAll(f) // the first read commits the request

@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -15,6 +17,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 )
 
 const (
@@ -31,7 +34,7 @@ type Retention struct {
 	Bytes int64
 }
 
-// Config describes the files of one node. All but Sweeps and Now are required.
+// Config describes the files of one node. All but Sweeps, Now and Log are required.
 type Config struct {
 	Archive *Archive
 	Node    string // this node's name
@@ -43,6 +46,8 @@ type Config struct {
 	// that, the copies of a node that is gone stay for ever. It does no harm if several nodes say yes.
 	Sweeps func() bool
 	Now    func() time.Time // default: time.Now
+	// Log is where failures are reported for alerts. No line is written to it.
+	Log *slog.Logger
 }
 
 // Status is what a Copier knew after its last round.
@@ -84,18 +89,24 @@ func (c *Copier) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-sweep.C:
-			c.sweep(ctx)
+			c.report(ctx, "remove the old copies of other nodes' %s files", c.sweep(ctx))
 			continue
 		case <-c.woken:
 		case <-timer.C:
 		}
-		if c.Sync(ctx) == nil {
+		err := c.Sync(ctx)
+		c.report(ctx, "copy its %s files to /dc/data", err)
+		if err == nil {
 			timer.Reset(expireWait)
 			backoff.Reset()
 		} else {
 			timer.Reset(backoff.Next())
 		}
 	}
+}
+
+func (c *Copier) report(ctx context.Context, format string, err error) {
+	unattended.Archive.Report(ctx, c.cfg.Log, fmt.Sprintf(format, c.cfg.Archive.Kind), err)
 }
 
 // Wake tells Run that a file has been sealed, or that the retention has changed. It does not block.
@@ -223,18 +234,19 @@ func (c *Copier) copy(ctx context.Context, f File) error {
 }
 
 // sweep leaves what fails to the next day.
-func (c *Copier) sweep(ctx context.Context) {
+func (c *Copier) sweep(ctx context.Context) error {
 	if c.cfg.Sweeps == nil || !c.cfg.Sweeps() {
-		return
+		return nil
 	}
-	nodes, _ := c.cfg.Archive.Nodes(ctx)
+	nodes, err := c.cfg.Archive.Nodes(ctx)
 	for _, node := range nodes {
 		if node == c.cfg.Node {
 			continue
 		}
 		if _, _, _, err := c.expire(ctx, node, nil); err != nil {
-			return
+			return err
 		}
 	}
 	c.Wake()
+	return err
 }

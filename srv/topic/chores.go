@@ -2,11 +2,13 @@ package topic
 
 import (
 	"context"
+	"fmt"
 	"math"
 	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/topic"
@@ -22,6 +24,7 @@ const (
 func (t *term) chore(ctx context.Context, name string, b bell, step func(context.Context) (time.Duration, error)) {
 	for quiet := time.Now(); ctx.Err() == nil; {
 		wait, err := step(ctx)
+		t.reportWork(ctx, 0, fmt.Sprintf("run the task %q of its topics", name), err)
 		if err == nil {
 			b.wait(ctx, wait)
 			quiet = time.Now()
@@ -33,6 +36,11 @@ func (t *term) chore(ctx context.Context, name string, b bell, step func(context
 		}
 		retry.Sleep(ctx, retryAfter)
 	}
+}
+
+// reportWork records the outcome of background work. id is a topic, or 0 for the whole group.
+func (t *term) reportWork(ctx context.Context, id uint64, what string, err error) {
+	unattended.Topics.ReportOn(ctx, t.log, unattended.Subject{Group: t.replica.Group(), ID: id}, what, err)
 }
 
 // until is how long it is to a time of the log's clock.

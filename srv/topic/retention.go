@@ -26,7 +26,11 @@ func (t *term) tend(ctx context.Context) (time.Duration, error) {
 	due, wait := t.dueTopics()
 	for _, id := range due {
 		again, err := t.tendTopic(ctx, id)
-		if errors.Is(err, dc.NotFound) || err == nil && again == never {
+		if errors.Is(err, dc.NotFound) {
+			again, err = never, nil
+		}
+		t.reportWork(ctx, id, "apply a topic's retention", err)
+		if err == nil && again == never {
 			continue
 		}
 		if err != nil && ctx.Err() == nil {

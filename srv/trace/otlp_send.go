@@ -15,6 +15,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 )
 
 const (
@@ -52,6 +53,7 @@ func (e *exporter) send(ctx context.Context) {
 		var reply exportReply
 		for again := true; again; {
 			reply = e.post(ctx, r.body)
+			e.report(ctx, reply)
 			if reply.err != nil && !failing && ctx.Err() == nil {
 				e.s.cfg.Log.Warn("cannot export spans", "err", reply.err)
 			} else if reply.err == nil && failing {
@@ -124,4 +126,13 @@ func wireField(message []byte, want protowire.Number, wantType protowire.Type) [
 		message = message[n:]
 	}
 	return nil
+}
+
+// report counts an error that is worth another attempt as an outage of the collector.
+func (e *exporter) report(ctx context.Context, reply exportReply) {
+	err := reply.err
+	if err != nil && reply.retry {
+		err = dc.Errorf(dc.Unavailable, "", "", "%w", err)
+	}
+	unattended.SpanExport.Report(ctx, e.s.cfg.Log, "export spans", err)
 }

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/unattended"
 )
 
 const (
@@ -75,6 +76,7 @@ func (c *certificate) get() *tls.Certificate {
 	}
 	c.read = time.Now()
 	pair, err := c.load()
+	unattended.Listeners.Report(context.Background(), c.log, "load the certificate of the web listener", err)
 	if err != nil {
 		if c.problem != err.Error() {
 			c.problem = err.Error()

@@ -12,6 +12,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 )
 
 const (
@@ -67,7 +68,9 @@ func (s *Store) checkpointDue() (due, rewrite bool) {
 func (s *Store) keepIndex(ctx context.Context, wake <-chan struct{}) {
 	for ctx.Err() == nil {
 		if due, rewrite := s.checkpointDue(); due {
-			if err := s.checkpoint(rewrite); err != nil {
+			err := s.checkpoint(rewrite)
+			unattended.Blocks.Report(ctx, s.cfg.Log, "write the index of the blocks in "+s.cfg.Dir, err)
+			if err != nil {
 				s.cfg.Log.Warn("cannot write the block checkpoint", "dir", s.cfg.Dir, "err", err)
 				s.backOff(ctx)
 			}

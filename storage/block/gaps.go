@@ -2,12 +2,15 @@ package block
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"os"
 	"slices"
 	"sort"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc/unattended"
 )
 
 // gapBatch is how many gaps are freed before a checkpoint or Close gets its turn.
@@ -49,7 +52,12 @@ func (s *Store) freeGaps() bool {
 	for range min(gapBatch, len(u.filled)) {
 		g := u.filled[0]
 		from, to := g.offsets()
-		if err := u.segment.f.punch(from, to-from); err != nil && !errors.Is(err, os.ErrClosed) {
+		err := u.segment.f.punch(from, to-from)
+		if errors.Is(err, os.ErrClosed) {
+			err = nil
+		}
+		unattended.Blocks.Report(context.Background(), s.cfg.Log, "free the space of deleted blocks in "+s.cfg.Dir, err)
+		if err != nil {
 			s.cfg.Log.Warn("cannot free the space of deleted blocks", "dir", s.cfg.Dir, "err", err)
 			*u = unfreed{} // the next INDEX has the same gaps
 			return false

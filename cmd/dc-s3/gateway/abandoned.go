@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"log/slog"
 	"net/http"
 	"os"
 	"time"
@@ -23,16 +24,20 @@ const (
 // sweepUploads removes abandoned uploads and policies until ctx ends. Every node does, and two may remove the same.
 func (s *store) sweepUploads(ctx context.Context) {
 	for {
-		if err := s.removeAbandoned(); err != nil {
-			s.log.Warn("cannot remove abandoned uploads", "err", err)
-		}
-		if err := s.sweepPolicies(); err != nil {
-			s.log.Warn("cannot remove the policies of former buckets", "err", err)
-		}
+		report(s.state, s.log, "remove abandoned uploads", s.removeAbandoned())
+		report(s.state, s.log, "remove the policies of former buckets", s.sweepPolicies())
 		if !retry.Sleep(ctx, retry.Around(sweepEvery)) {
 			return
 		}
 	}
+}
+
+// report logs a failure of background work, and tells the daemon the outcome.
+func report(state s3state.State, log *slog.Logger, work string, err error) {
+	if err != nil {
+		log.Warn("cannot "+work, "err", err)
+	}
+	_ = state.ReportWork(work, err) // a daemon before 0.16 refuses it
 }
 
 // removeAbandoned goes on after an error, and returns the first. It acts as the server, since the owner may be gone.

@@ -113,9 +113,9 @@ func newTLSConfig(state s3state.State, cfg Config) (*tls.Config, error) {
 	tried.Store(new(time.Now()))
 	return &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 		if last := tried.Load(); time.Since(*last) > certificateRefresh && tried.CompareAndSwap(last, new(time.Now())) {
-			if next, err := state.ServerCertificate(names); err != nil {
-				cfg.Log.Warn("keeping the previous certificate", "err", err)
-			} else {
+			next, err := state.ServerCertificate(names)
+			report(state, cfg.Log, "renew the endpoint's certificate", err)
+			if err == nil {
 				current.Store(next)
 			}
 		}

@@ -9,6 +9,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/account"
 	"missingos/srv/dc/chans"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/dcpb"
 )
 
@@ -105,7 +106,9 @@ func (c *Cache) followNames(ctx context.Context) {
 			return
 		case <-c.wakeNames:
 		}
-		if err := c.RefreshNames(ctx); err != nil && ctx.Err() == nil {
+		err := c.RefreshNames(ctx)
+		unattended.Cluster.Report(ctx, c.cfg.Log, "fetch the names of users", err)
+		if err != nil && ctx.Err() == nil {
 			c.cfg.Log.Debug("fetch the names of users", "err", err)
 		}
 	}

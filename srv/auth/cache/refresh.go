@@ -8,6 +8,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
 )
@@ -61,7 +62,9 @@ func (c *Cache) Run(ctx context.Context) {
 			return
 		case <-c.wake:
 		}
-		if err := c.Refresh(ctx); err != nil && ctx.Err() == nil {
+		err := c.Refresh(ctx)
+		unattended.Cluster.Report(ctx, c.cfg.Log, "fetch the policy and the logins", err)
+		if err != nil && ctx.Err() == nil {
 			c.cfg.Log.Debug("fetch rules and logins", "err", err)
 		}
 	}
@@ -88,6 +91,7 @@ func (c *Cache) Refresh(ctx context.Context) error {
 		return err
 	}
 	unsaved := WriteFile(c.cfg.Dir, rules)
+	unattended.LocalState.Report(context.WithoutCancel(ctx), c.cfg.Log, "save its copy of the policy", unsaved)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if unsaved != nil && !c.unsaved {

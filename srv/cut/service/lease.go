@@ -13,6 +13,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/replica"
 	"missingos/srv/tree"
 	"missingos/storage"
@@ -239,4 +240,5 @@ func (m *Member) deleteRetained(ctx context.Context) {
 			m.mu.Unlock()
 		}
 	}
+	unattended.Blocks.Report(ctx, m.cfg.Log, "delete the blocks that it kept for a backup", failed)
 }

@@ -14,6 +14,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/dcpb"
 	"missingos/storage/block"
 )
@@ -94,7 +95,9 @@ func (n *Node) CollectOften(ctx context.Context) {
 			continue
 		}
 		due = time.Now().Add(collectEvery)
-		if deleted, err := n.Blocks.CollectOrphans(ctx, n.Files, age); err != nil && ctx.Err() == nil {
+		deleted, err := n.Blocks.CollectOrphans(ctx, n.Files, age)
+		unattended.Blocks.Report(ctx, n.Log, "collect unreferenced blocks", err)
+		if err != nil && ctx.Err() == nil {
 			n.Log.Warn("cannot collect unreferenced blocks", "err", err)
 		} else if deleted > 0 {
 			n.Log.Info("unreferenced blocks collected", "blocks", deleted)
@@ -110,6 +113,7 @@ func (n *Node) Scrub(ctx context.Context) {
 	period := cmp.Or(n.ScrubEvery, data.DefaultScrub)
 	for ctx.Err() == nil {
 		bad, err := n.Blocks.Scrub(ctx, n.ID, period)
+		unattended.Blocks.Report(ctx, n.Log, "scrub the blocks", err)
 		switch {
 		case err != nil && ctx.Err() == nil:
 			n.Log.Warn("cannot scrub the blocks", "err", err)

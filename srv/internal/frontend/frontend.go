@@ -11,6 +11,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/account"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/dcpb"
 	"missingos/srv/tree"
 )
@@ -113,6 +114,7 @@ func (r *runner) apply(ctx context.Context, revision uint64) bool {
 			err = r.begin(ctx, settings, key)
 		}
 	}
+	unattended.Listeners.Report(ctx, r.env.Log, "listen for "+r.name, err)
 	state := &dcpb.ListenerState{Revision: settings.Revision}
 	if err != nil {
 		state.Problem = err.Error()

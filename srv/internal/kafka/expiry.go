@@ -9,6 +9,7 @@ import (
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 	"missingos/storage/machine/topic"
 )
 
@@ -30,6 +31,10 @@ func (s *Server) expireGroups(ctx context.Context, cs *coordinators) {
 			continue
 		}
 		co, err := cs.get(ctx, s.cfg.Topics)
+		const what = "remove unused Kafka consumer groups"
+		if err != nil { // another node is the coordinator
+			unattended.Topics.Report(ctx, s.cfg.Log, what, nil)
+		}
 		if err != nil || co == last && time.Now().Before(due) {
 			continue
 		}
@@ -48,6 +53,7 @@ func (s *Server) expireGroups(ctx context.Context, cs *coordinators) {
 				failed = err
 			}
 		}
+		unattended.Topics.Report(ctx, s.cfg.Log, what, failed)
 		if failed != nil && ctx.Err() == nil {
 			s.cfg.Log.Warn("cannot remove all unused Kafka consumer groups", "err", failed)
 		}

@@ -2,6 +2,7 @@ package service
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -13,6 +14,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/dcpb"
 	"missingos/srv/logs"
 	"missingos/srv/logs/store"
@@ -108,7 +110,7 @@ func (s *Service) open(dir string) {
 	s.settings.load(dir)
 	s.losses.woken = make(chan struct{}, 1)
 	s.copier = segment.NewCopier(segment.Config{
-		Archive: s.archive, Node: env.Name, Dir: dir, Retention: s.copyRetention, Sweeps: s.sweeps,
+		Archive: s.archive, Node: env.Name, Dir: dir, Retention: s.copyRetention, Sweeps: s.sweeps, Log: env.Log,
 		Now:    func() time.Time { return s.store.Now() },
 		Sealed: func() []segment.File { return s.store.Sealed() },
 	})
@@ -194,7 +196,9 @@ func (s *Service) applyRetention() {
 		age = min(age, keep) // only sealed segments are deleted
 	}
 	if u.First != 0 && s.ageOf(u.First) >= age {
-		s.noteProblem(s.store.Seal())
+		err := s.store.Seal()
+		s.noteProblem(err)
+		s.reportStore("seal the files of its ", err)
 	}
 	s.store.Expire()
 }
@@ -222,10 +226,19 @@ func (s *Service) sweeps() bool {
 // write stores a batch without regard to the rate limit.
 func (s *Service) write(b *store.Batch) error {
 	err := s.store.Append(b)
+	s.reportStore("store the lines of its ", err)
 	if s.noteProblem(err); err == nil {
 		s.received.Add(uint64(b.Lines()))
 	}
 	return err
+}
+
+// reportStore records the outcome of a write to the node's directory. A full disk has an alert of its own.
+func (s *Service) reportStore(what string, err error) {
+	if errors.Is(err, dc.NoSpace) {
+		err = nil
+	}
+	unattended.LocalState.Report(s.held, s.env.Log, what+s.archive.Kind, err)
 }
 
 // noteProblem keeps an error for the status file. Logging it would produce one more line that cannot be stored.

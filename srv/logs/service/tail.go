@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/logs/store"
 )
 
@@ -47,7 +48,12 @@ func (s *Service) copyTails(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		for c.copy(ctx) != nil {
+		for {
+			err := c.copy(ctx)
+			unattended.Archive.Report(ctx, s.env.Log, "copy the latest lines of the audit to /dc/data", err)
+			if err == nil {
+				break
+			}
 			if !backoff.Wait(ctx) {
 				return
 			}

@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/unattended"
 )
 
 // JobLabel is the label that says whose limit a series counts against.
@@ -191,6 +192,7 @@ func (s *Store) seal(t int64, samples []Sample) (dropped map[string]int) {
 	data := encodeBlock(s.head)
 	b := Block{First: s.head.first, Last: s.head.last, Bytes: int64(len(data))}
 	err := s.writeBlock(b, data)
+	s.report("write a block of", err)
 	if err != nil {
 		s.cfg.Log.Warn("cannot write a block of metrics, so its samples are lost", "err", err)
 	}
@@ -249,9 +251,19 @@ func (s *Store) remove(b Block) {
 	s.mu.Lock()
 	s.blocks = slices.DeleteFunc(s.blocks, func(other Block) bool { return other == b })
 	s.mu.Unlock()
-	if err := os.Remove(s.path(b.Name())); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	err := os.Remove(s.path(b.Name()))
+	if errors.Is(err, fs.ErrNotExist) {
+		err = nil
+	}
+	s.report("remove old blocks of", err)
+	if err != nil {
 		s.cfg.Log.Warn("cannot remove a block of metrics", "err", err)
 	}
+}
+
+func (s *Store) report(what string, err error) {
+	what += " samples in " + filepath.Base(s.cfg.Dir)
+	unattended.LocalState.Report(context.Background(), s.cfg.Log, what, err)
 }
 
 // Blocks lists the sealed files, oldest first.

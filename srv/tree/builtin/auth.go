@@ -32,7 +32,7 @@ func (b *set) authTree() tree.Tree {
 		service := authclient.New(env.Client)
 		service.Formats = env.Gates()
 		seal := authfs.Seal(service.Seal)
-		s3Audit := s3AuditFile(env.Audit, env.Gates())
+		s3Audit := s3AuditFile(env.Audit, env.Gates(), env.Log)
 		var trees map[string]synth.Dir
 		dir := authfs.New(authfs.Config{
 			Service: service, Cache: env.Auth, Provider: env.Auth.Provider, DeviceFlows: service,

@@ -2,11 +2,13 @@ package builtin
 
 import (
 	"errors"
+	"log/slog"
 	"strings"
 	"testing"
 
 	"missingos/fs/synth"
 	"missingos/srv/dc"
+	"missingos/srv/dc/unattended"
 )
 
 func TestOnlyRootAuditsS3AndNewPoliciesWaitForTheFormat(t *testing.T) {
@@ -25,7 +27,7 @@ func TestOnlyRootAuditsS3AndNewPoliciesWaitForTheFormat(t *testing.T) {
 	} {
 		lines := 0
 		ctx := dc.WithPrincipal(t.Context(), dc.Principal{UID: c.uid})
-		h, err := s3AuditFile(func(dc.AuditEvent) { lines++ }, c.formats).Open(ctx, 0)
+		h, err := s3AuditFile(func(dc.AuditEvent) { lines++ }, c.formats, nil).Open(ctx, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -34,6 +36,34 @@ func TestOnlyRootAuditsS3AndNewPoliciesWaitForTheFormat(t *testing.T) {
 		}
 		if !errors.Is(err, c.want) || (lines == 1) != (c.want == nil) {
 			t.Errorf("%+v: got %v and %d lines", c, err, lines)
+		}
+	}
+}
+
+func TestTheS3EndpointReportsItsBackgroundWork(t *testing.T) {
+	log := unattended.Track(slog.New(slog.DiscardHandler))
+	file := s3AuditFile(func(dc.AuditEvent) { t.Error("a report is in the audit") }, dc.Formats{}, log)
+	for _, c := range []struct {
+		uid      uint32
+		request  string
+		want     error
+		failures int
+	}{
+		{1000, `{"work":"sweep","error":"forged"}`, dc.Denied, 0},
+		{0, `{"work":"sweep\n","error":"broken"}`, dc.Invalid, 0},
+		{0, `{"work":"sweep","error":"broken"}`, nil, 1},
+		{0, `{"work":"sweep"}`, nil, 0},
+	} {
+		ctx := dc.WithPrincipal(t.Context(), dc.Principal{UID: c.uid})
+		h, err := file.Open(ctx, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err = h.(synth.Writer).Write(ctx, []byte(c.request), 0); err == nil {
+			_, err = h.(synth.Reader).Read(ctx, make([]byte, 1), 0)
+		}
+		if got := unattended.Of(log).Failures(); !errors.Is(err, c.want) || len(got) != c.failures {
+			t.Errorf("%+v: got %v and %v", c, err, got)
 		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/dcpb"
 	"missingos/srv/pki"
 )
@@ -77,7 +78,9 @@ func (s *Service) saveChanges(ctx context.Context) {
 				config = next
 			}
 		}
-		if err = errors.Join(err, s.save(stateFile, state)); err != nil && !failing {
+		err = errors.Join(err, s.save(stateFile, state))
+		unattended.LocalState.Report(ctx, s.env.Log, "save its copy of the rules and alerts", err)
+		if err != nil && !failing {
 			s.env.Log.Warn("cannot save this node's copy of alerting", "err", err)
 		}
 		if failing = err != nil; failing && retry.Sleep(ctx, s.tick) {
@@ -121,6 +124,7 @@ func (s *Service) reloadWhenStale(ctx context.Context) {
 	backoff := retry.Backoff{First: s.tick, Max: time.Minute}
 	for {
 		if s.reload(ctx, dc.OpTimeout) {
+			s.reportReload(nil)
 			backoff.Reset()
 			select {
 			case <-s.wakeReload:
@@ -144,6 +148,7 @@ func (s *Service) reload(ctx context.Context, timeout time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	config, _, err := s.store.load(ctx)
+	s.reportReload(err)
 	if err != nil {
 		s.env.Log.Debug("cannot read the rules and receivers", "err", err)
 		return false
@@ -155,4 +160,8 @@ func (s *Service) reload(ctx context.Context, timeout time.Duration) bool {
 		s.stale = false
 	}
 	return !s.stale
+}
+
+func (s *Service) reportReload(err error) {
+	unattended.Cluster.Report(context.Background(), s.env.Log, "read the rules and receivers", err)
 }
