@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	dealerIdle = 30 * time.Second // without anything to do or wait for, until it ends
+	dealerIdle = 30 * time.Second // without a request or anything to wait for, until it ends
 	// turnWait is how long a message is left for a reader that was woken for it; then the next is woken too, for the first may have died.
 	turnWait = 100 * time.Millisecond
 )
@@ -31,6 +31,7 @@ type dealer struct {
 	line     list.List // of *waiter, longest waiting first
 	woken    int       // readers that were woken and have not come yet, about
 	wokenAt  time.Time
+	usedAt   time.Time // a change of the topic wakes the dispatcher too, but is no use of it
 }
 
 // A request is played in a round, and answered when that is committed.
@@ -64,6 +65,7 @@ func (t *term) withDealer(topic uint64, name string, fn func(*dealer)) error {
 		t.start(d.run)
 	}
 	fn(d)
+	d.usedAt = time.Now()
 	d.bell.ring()
 	return nil
 }
@@ -89,48 +91,52 @@ func (t *term) ask(ctx context.Context, topic uint64, name string, play func(*qu
 func (d *dealer) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		wait, err := d.round(ctx)
+		idle := dealerIdle
 		switch {
 		case errors.Is(err, dc.NotFound):
-			wait = never
+			wait, idle = never, 0
 		case err != nil:
 			wait = retryAfter
 		}
 		if wait < never {
 			d.bell.wait(ctx, wait)
-		} else if d.rest(ctx) {
+		} else if d.rest(ctx, idle) {
 			return
 		}
 	}
 }
 
-// rest waits for the bell; true if nobody has needed the dealer meanwhile, which is then forgotten.
-func (d *dealer) rest(ctx context.Context) (retired bool) {
-	idle := time.NewTicker(dealerIdle)
-	defer idle.Stop()
+// rest waits for the bell; true if nobody has needed the dealer for idle, which is then forgotten.
+func (d *dealer) rest(ctx context.Context, idle time.Duration) (retired bool) {
 	for {
+		again, retired := d.retire(idle)
+		if retired {
+			return true
+		}
 		select {
 		case <-d.bell:
 			return false
 		case <-ctx.Done():
 			return false
-		case <-idle.C:
-			if d.retire() {
-				return true
-			}
+		case <-time.After(again):
 		}
 	}
 }
 
-func (d *dealer) retire() bool {
+// retire forgets the dealer if it has been unused for idle, or else tells when to try again.
+func (d *dealer) retire(idle time.Duration) (again time.Duration, retired bool) {
 	d.t.mu.Lock()
 	defer d.t.mu.Unlock()
-	if len(d.requests) > 0 || d.line.Len() > 0 {
-		return false
+	if len(d.requests) > 0 || d.line.Len() > 0 || len(d.bell) > 0 {
+		return dealerIdle, false
+	}
+	if left := idle - time.Since(d.usedAt); left > 0 {
+		return left, false
 	}
 	if delete(d.t.dealers[d.topic], d.name); len(d.t.dealers[d.topic]) == 0 {
 		delete(d.t.dealers, d.topic)
 	}
-	return true
+	return 0, true
 }
 
 // round plays and commits one, and tells when the next is due without a request.
@@ -228,6 +234,7 @@ func (d *dealer) callReaders(err error) (wait time.Duration) {
 func (d *dealer) wakeLocked(n int) {
 	for ; n > 0 && d.line.Len() > 0; n-- {
 		d.line.Remove(d.line.Front()).(*waiter).bell.ring()
+		d.usedAt = time.Now()
 		if d.woken++; d.woken == 1 {
 			d.wokenAt = time.Now()
 		}
