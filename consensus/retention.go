@@ -235,3 +235,13 @@ func (g *Group) reportWork(what string, err error) {
 }
 
 func (c *HostConfig) shortOfSpace() bool { return c.NearlyFull() || c.space().Full }
+
+// LogEntries returns how many entries the replica's log keeps, or 0 if the log is closed.
+func (g *Group) LogEntries() uint64 {
+	first, err := g.store.FirstIndex()
+	last := g.raft.LastIndex()
+	if err != nil || first == 0 || first > last {
+		return 0
+	}
+	return last - first + 1
+}
