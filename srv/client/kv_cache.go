@@ -11,6 +11,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/leaseclock"
 	"missingos/srv/dcpb"
 	"missingos/srv/internal/lease/holder"
 )
@@ -37,6 +38,7 @@ type cachedRow struct {
 	row      KVRow
 	value    []byte
 	hasValue bool
+	until    time.Duration // by RowLeaseConfig.Clock, when the row may expire; 0: never
 }
 
 // Bytes implements holder.Row.
@@ -56,7 +58,7 @@ func (l *RowLeases) get(ctx context.Context, t Descriptor, key string, value boo
 	id := file.Ino(maphash.Comparable(rowSeed, q))
 	kept, _ := l.caches.Cache(q.caller.group, false).Row(id, func(row holder.Row) bool {
 		r := row.(*cachedRow)
-		return r.question == q && (r.hasValue || !value)
+		return r.question == q && (r.hasValue || !value) && (r.until == 0 || l.cfg.Clock() < r.until)
 	}).(*cachedRow)
 	if kept != nil {
 		l.hits.Add(1)
@@ -92,6 +94,7 @@ func (l *RowLeases) lease(
 	}
 	l.heat.Reset(id) // so that a leader that refuses is seldom asked
 	var reply *dcpb.KVLeasedReply
+	asked := l.cfg.Clock()
 	call := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
 		h = proto.CloneOf(h) // an earlier attempt may still be reading it
 		h.Hold = ticket.Hold()
@@ -104,6 +107,9 @@ func (l *RowLeases) lease(
 	}
 	r := &cachedRow{question: q, row: kvRow(reply.Answer.Row), value: bytes.Clone(reply.Answer.Value), hasValue: value}
 	r.row.inherit(t, reply.Answer.Inherited)
+	if reply.ExpiresInNs > 0 {
+		r.until = asked + leaseclock.Usable(time.Duration(reply.ExpiresInNs))
+	}
 	if len(reply.Leases) > 0 && len(r.value) <= leasedValueBytes {
 		cache.KeepRow(ticket, id, r, reply.Leases)
 	}

@@ -104,7 +104,11 @@ func (k *KV) DropTable(ctx context.Context, t Descriptor, onlyIfEmpty bool) erro
 // bringHome moves all ranges of a table without rows to its home, which can then tell that it is empty, and drop it, in one command.
 func (k *KV) bringHome(ctx context.Context, t Descriptor) error {
 	st, err := k.TableStat(ctx, t)
-	if err == nil && st.Rows > 0 {
+	var present []KVRow
+	if err == nil && st.Rows > 0 { // they may all have expired
+		present, err = k.List(ctx, t, "", "", 1)
+	}
+	if len(present) > 0 {
 		err = dc.Errorf(dc.NotEmpty, "kv.drop", t.Name, dc.TableHasRows)
 	}
 	for _, g := range st.Ranges {

@@ -26,7 +26,8 @@ const (
 type KVLeasedReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Answer        *KVGetReply            `protobuf:"bytes,1,opt,name=answer,proto3" json:"answer,omitempty"`
-	Leases        []uint64               `protobuf:"fixed64,2,rep,packed,name=leases,proto3" json:"leases,omitempty"` // the answer is current while the connection holds all of these; empty: none is granted
+	Leases        []uint64               `protobuf:"fixed64,2,rep,packed,name=leases,proto3" json:"leases,omitempty"`                        // the answer is current while the connection holds all of these; empty: none is granted
+	ExpiresInNs   int64                  `protobuf:"varint,3,opt,name=expires_in_ns,json=expiresInNs,proto3" json:"expires_in_ns,omitempty"` // and for at most this long after the request was sent; 0: the row does not expire
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -75,14 +76,22 @@ func (x *KVLeasedReply) GetLeases() []uint64 {
 	return nil
 }
 
+func (x *KVLeasedReply) GetExpiresInNs() int64 {
+	if x != nil {
+		return x.ExpiresInNs
+	}
+	return 0
+}
+
 var File_kv_lease_proto protoreflect.FileDescriptor
 
 const file_kv_lease_proto_rawDesc = "" +
 	"\n" +
-	"\x0ekv_lease.proto\x12\x05dc.v1\x1a\x12data_service.proto\x1a\x10kv_service.proto\"R\n" +
+	"\x0ekv_lease.proto\x12\x05dc.v1\x1a\x12data_service.proto\x1a\x10kv_service.proto\"v\n" +
 	"\rKVLeasedReply\x12)\n" +
 	"\x06answer\x18\x01 \x01(\v2\x11.dc.v1.KVGetReplyR\x06answer\x12\x16\n" +
-	"\x06leases\x18\x02 \x03(\x06R\x06leases2}\n" +
+	"\x06leases\x18\x02 \x03(\x06R\x06leases\x12\"\n" +
+	"\rexpires_in_ns\x18\x03 \x01(\x03R\vexpiresInNs2}\n" +
 	"\bKVLeases\x12?\n" +
 	"\aConnect\x12\x18.dc.v1.DataLeasesRequest\x1a\x16.dc.v1.DataLeasesReply(\x010\x01\x120\n" +
 	"\x03Get\x12\x13.dc.v1.KVGetRequest\x1a\x14.dc.v1.KVLeasedReplyB\x14Z\x12missingos/srv/dcpbb\x06proto3"

@@ -1766,7 +1766,8 @@ type KVSetAttrRequest struct {
 	Gid           *uint32                `protobuf:"varint,6,opt,name=gid,proto3,oneof" json:"gid,omitempty"`
 	MtimeMs       *int64                 `protobuf:"varint,7,opt,name=mtime_ms,json=mtimeMs,proto3,oneof" json:"mtime_ms,omitempty"`
 	TtlMs         *int64                 `protobuf:"varint,8,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`
-	TablePerm     *command.KVOwner       `protobuf:"bytes,133,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"` // see KVGetRequest
+	TablePerm     *command.KVOwner       `protobuf:"bytes,133,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"`  // see KVGetRequest
+	ExpiresMs     int64                  `protobuf:"varint,160,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"` // as in the command
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1862,6 +1863,13 @@ func (x *KVSetAttrRequest) GetTablePerm() *command.KVOwner {
 		return x.TablePerm
 	}
 	return nil
+}
+
+func (x *KVSetAttrRequest) GetExpiresMs() int64 {
+	if x != nil {
+		return x.ExpiresMs
+	}
+	return 0
 }
 
 // KVSetTableRequest changes the settings that are present.
@@ -2407,9 +2415,10 @@ type KVPair struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	Revision      uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"` // in a scan
-	Deleted       bool                   `protobuf:"varint,4,opt,name=deleted,proto3" json:"deleted,omitempty"`   // of a change
-	Indexed       []byte                 `protobuf:"bytes,100,opt,name=indexed,proto3" json:"indexed,omitempty"`  // in a look-up: the jsonfield.Value by which the row was found
+	Revision      uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`                      // in a scan
+	Deleted       bool                   `protobuf:"varint,4,opt,name=deleted,proto3" json:"deleted,omitempty"`                        // of a change
+	Indexed       []byte                 `protobuf:"bytes,100,opt,name=indexed,proto3" json:"indexed,omitempty"`                       // in a look-up: the jsonfield.Value by which the row was found
+	ExpiresMs     int64                  `protobuf:"varint,160,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"` // in a scan that asks for it; 0: never
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2479,13 +2488,21 @@ func (x *KVPair) GetIndexed() []byte {
 	return nil
 }
 
+func (x *KVPair) GetExpiresMs() int64 {
+	if x != nil {
+		return x.ExpiresMs
+	}
+	return 0
+}
+
 type KVLoadRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
 	Rows          []*KVPair              `protobuf:"bytes,3,rep,name=rows,proto3" json:"rows,omitempty"`
-	Pairs         []byte                 `protobuf:"bytes,4,opt,name=pairs,proto3" json:"pairs,omitempty"`                          // in their place, if KVStatReply.pairs has been seen: as in the command
-	TablePerm     *command.KVOwner       `protobuf:"bytes,5,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"` // see KVGetRequest
+	Pairs         []byte                 `protobuf:"bytes,4,opt,name=pairs,proto3" json:"pairs,omitempty"`                                    // in their place, if KVStatReply.pairs has been seen: as in the command
+	TablePerm     *command.KVOwner       `protobuf:"bytes,5,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"`           // see KVGetRequest
+	ExpiresMs     []int64                `protobuf:"varint,160,rep,packed,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"` // as in the command
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2555,6 +2572,13 @@ func (x *KVLoadRequest) GetTablePerm() *command.KVOwner {
 	return nil
 }
 
+func (x *KVLoadRequest) GetExpiresMs() []int64 {
+	if x != nil {
+		return x.ExpiresMs
+	}
+	return nil
+}
+
 type KVScanRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -2571,6 +2595,7 @@ type KVScanRequest struct {
 	Lookup        *KVLookup              `protobuf:"bytes,100,opt,name=lookup,proto3" json:"lookup,omitempty"` // in place of from, to and after
 	Spans         []*KVSpan              `protobuf:"bytes,12,rep,name=spans,proto3" json:"spans,omitempty"`
 	TablePerm     *command.KVOwner       `protobuf:"bytes,13,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"` // see KVGetRequest
+	Expires       bool                   `protobuf:"varint,160,opt,name=expires,proto3" json:"expires,omitempty"`                    // see KVPair
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2701,6 +2726,13 @@ func (x *KVScanRequest) GetTablePerm() *command.KVOwner {
 		return x.TablePerm
 	}
 	return nil
+}
+
+func (x *KVScanRequest) GetExpires() bool {
+	if x != nil {
+		return x.Expires
+	}
+	return false
 }
 
 type KVSearchRequest struct {
@@ -3861,7 +3893,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"no_replace\x18\x05 \x01(\bR\tnoReplace\x12\x16\n" +
 	"\x06target\x18\x06 \x01(\x04R\x06target\x126\n" +
 	"\n" +
-	"table_perm\x18\x85\x01 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"\xcd\x02\n" +
+	"table_perm\x18\x85\x01 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"\xed\x02\n" +
 	"\x10KVSetAttrRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -3872,7 +3904,9 @@ const file_kv_service_proto_rawDesc = "" +
 	"\bmtime_ms\x18\a \x01(\x03H\x03R\amtimeMs\x88\x01\x01\x12\x1a\n" +
 	"\x06ttl_ms\x18\b \x01(\x03H\x04R\x05ttlMs\x88\x01\x01\x126\n" +
 	"\n" +
-	"table_perm\x18\x85\x01 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePermB\a\n" +
+	"table_perm\x18\x85\x01 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\x12\x1e\n" +
+	"\n" +
+	"expires_ms\x18\xa0\x01 \x01(\x03R\texpiresMsB\a\n" +
 	"\x05_modeB\x06\n" +
 	"\x04_uidB\x06\n" +
 	"\x04_gidB\v\n" +
@@ -3924,20 +3958,24 @@ const file_kv_service_proto_rawDesc = "" +
 	"KVTxnReply\x12\x1c\n" +
 	"\tsucceeded\x18\x01 \x01(\bR\tsucceeded\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12%\n" +
-	"\x06values\x18\x03 \x03(\v2\r.dc.v1.KVPairR\x06values\"\x80\x01\n" +
+	"\x06values\x18\x03 \x03(\v2\r.dc.v1.KVPairR\x06values\"\xa0\x01\n" +
 	"\x06KVPair\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x18\n" +
 	"\adeleted\x18\x04 \x01(\bR\adeleted\x12\x18\n" +
-	"\aindexed\x18d \x01(\fR\aindexed\"\xbc\x01\n" +
+	"\aindexed\x18d \x01(\fR\aindexed\x12\x1e\n" +
+	"\n" +
+	"expires_ms\x18\xa0\x01 \x01(\x03R\texpiresMs\"\xdc\x01\n" +
 	"\rKVLoadRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12!\n" +
 	"\x04rows\x18\x03 \x03(\v2\r.dc.v1.KVPairR\x04rows\x12\x14\n" +
 	"\x05pairs\x18\x04 \x01(\fR\x05pairs\x125\n" +
 	"\n" +
-	"table_perm\x18\x05 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"\x96\x03\n" +
+	"table_perm\x18\x05 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\x12\x1e\n" +
+	"\n" +
+	"expires_ms\x18\xa0\x01 \x03(\x03R\texpiresMs\"\xb1\x03\n" +
 	"\rKVScanRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x12\n" +
@@ -3954,7 +3992,8 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x06lookup\x18d \x01(\v2\x0f.dc.v1.KVLookupR\x06lookup\x12#\n" +
 	"\x05spans\x18\f \x03(\v2\r.dc.v1.KVSpanR\x05spans\x125\n" +
 	"\n" +
-	"table_perm\x18\r \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"\xb4\x02\n" +
+	"table_perm\x18\r \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\x12\x19\n" +
+	"\aexpires\x18\xa0\x01 \x01(\bR\aexpires\"\xb4\x02\n" +
 	"\x0fKVSearchRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x125\n" +

@@ -216,6 +216,9 @@ func (f *footprint) moveStep(c *command.KVMoveStep) {
 	if c.Step == command.KVMoveStep_FREEZE || c.Step == command.KVMoveStep_RELEASE {
 		f.changeTable(c.Move.Table)
 	}
+	if c.Step == command.KVMoveStep_ADOPT && c.Move.GetClockMs() != 0 { // the group's clock may jump
+		f.changed = []shortlease.Key{{Table: c.Move.Table}, {Expires: true}}
+	}
 }
 
 func (f *footprint) lock(table uint64, keys ...[]byte) {

@@ -151,6 +151,10 @@ func (s leaseService) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVLe
 		return nil, err
 	}
 	reply, ids := &dcpb.KVLeasedReply{Answer: answer}, neededLeases(r.Table, r.Key, answer.Row)
+	if endMs := answer.Row.GetExpiresMs(); endMs != 0 {
+		reply.ExpiresInNs = int64(t.timeLeft(endMs))
+		grant = grant && reply.ExpiresInNs > 0
+	}
 	if grant && !answer.Unfinished && len(conn.Grant(since, ids...)) == 0 {
 		reply.Leases = dc.ConvertIDs[uint64](ids)
 	}

@@ -251,6 +251,7 @@ func (p *proposal) encodeWithVerdicts(
 	c.Origins = t.cfg.Formats.Check(dc.Format012) == nil
 	c.AnyRanges, c.Format013, c.ElsewhereBytes = c.Origins, t.cfg.Formats.Check(dc.Format013) == nil, p.elsewhereBytes
 	c.Format015 = t.cfg.Formats.Check(dc.Format015) == nil
+	c.Format016 = t.cfg.Formats.Check(dc.Format016) == nil
 	body = command.Append(nil, c)
 	checks, remotes, err := t.neededChecks(p.uniqueTables, body)
 	if err != nil || len(checks) == 0 {

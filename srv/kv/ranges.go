@@ -13,6 +13,7 @@ import (
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/srv/shortlease"
+	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
 )
@@ -37,7 +38,16 @@ func (s *Service) Split(ctx context.Context, r *dcpb.KVSplitRequest) (*dcpb.KVCh
 	}
 	c := &command.KVSplit{Table: r.Table, Key: r.Key}
 	err := count(ctx, c, func(after []byte, add func(kv.Entry) bool) error {
-		return s.view(ctx, op, r.Header, r.Table, func(rd kv.Rows, t *kv.Table) error {
+		leading, _, err := s.admit(op, r.Header)
+		if err != nil {
+			return err
+		}
+		return leading.View(ctx, func(stored storage.Reader) error {
+			t, err := kv.Open(stored, op, r.Table)
+			if err != nil {
+				return err
+			}
+			rd := kv.Unpacked(stored) // the totals include expired rows
 			if err := t.CheckBoundary(op, r.Key); err != nil {
 				return err
 			}

@@ -87,7 +87,7 @@ func (s *Service) viewKey(ctx context.Context, op string, r *dcpb.KVGetRequest, 
 		return err
 	}
 	defer release()
-	return s.viewFor(ctx, op, r, func(rd kv.Rows, t *kv.Table) error {
+	return s.viewFor(ctx, op, r, [][]byte{r.Key}, func(rd kv.Rows, t *kv.Table) error {
 		if err := t.Readable(op, r.Key); err != nil {
 			return err
 		}
@@ -314,13 +314,18 @@ func (s *Service) SetAttr(ctx context.Context, r *dcpb.KVSetAttrRequest) (*dcpb.
 			return nil, err
 		}
 	}
+	if r.ExpiresMs != 0 {
+		if err := s.checkExpiries("kv.setattr", r.Header, r.ExpiresMs); err != nil {
+			return nil, err
+		}
+	}
 	who, err := s.changerOf(ctx, r.Header, r.Table, r.TablePerm)
 	if err != nil {
 		return nil, err
 	}
 	return s.change(ctx, "kv.setattr", r.Header, &command.KVSetAttr{
 		Table: r.Table, Key: r.Key, Mode: r.Mode, Uid: r.Uid, Gid: r.Gid, MtimeMs: r.MtimeMs, TtlMs: r.TtlMs,
-		Caller: who,
+		ExpiresMs: r.ExpiresMs, Caller: who,
 	})
 }
 
@@ -334,6 +339,14 @@ func (s *Service) Load(ctx context.Context, r *dcpb.KVLoadRequest) (*dcpb.KVChan
 		return nil, err
 	}
 	c := &command.KVLoad{Table: r.Table, Rows: pairs(r.Rows), Pairs: r.Pairs, Owner: bulkOwner(r.Header)}
+	if c.ExpiresMs = r.ExpiresMs; len(c.ExpiresMs) > 0 {
+		if n, _ := command.CountPairs(c.Pairs); n+len(c.Rows) != len(c.ExpiresMs) {
+			return nil, dc.Errorf(dc.Invalid, "kv.load", "", "it needs a time of expiry for each row, or for none")
+		}
+		if err := s.checkExpiries("kv.load", r.Header, c.ExpiresMs...); err != nil {
+			return nil, err
+		}
+	}
 	if err := s.checkLoad(ctx, r.Header, callerOf(r.Header, perm), c); err != nil {
 		return nil, err
 	}

@@ -66,6 +66,9 @@ func (s *Service) Scan(r *dcpb.KVScanRequest, out grpc.ServerStreamingServer[dcp
 				page.Denied, size = true, size+deniedRowBytes
 			} else if r.Match == "" || match.Match(e.Row.Value) {
 				p := &dcpb.KVPair{Key: e.Key, Revision: e.Row.Revision, Indexed: []byte(e.Indexed)}
+				if r.Expires {
+					p.ExpiresMs = e.Row.ExpiresMs
+				}
 				if !r.KeysOnly {
 					p.Value = e.Row.Value
 				}
@@ -108,7 +111,7 @@ func (s *Service) changes(ctx context.Context, r *dcpb.KVChangesRequest) (reply 
 	if err != nil {
 		return nil, false, err
 	}
-	read := wideRead{op: "kv.watch", header: r.Header, table: r.Table}
+	read := wideRead{op: "kv.watch", header: r.Header, table: r.Table, keys: noKeys}
 	read.wanted = func(key []byte) bool { return bytes.HasPrefix(key, r.Prefix) }
 	err = s.viewAcknowledged(ctx, read, func(rd kv.Rows, t *kv.Table) error {
 		part, err := partOf(t, "kv.watch", r.Spans)

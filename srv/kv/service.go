@@ -159,7 +159,8 @@ func (s *Service) change(
 	return reply, nil
 }
 
-// view admits a request and runs fn on a linearizable view of a table that was not dropped.
+// view admits a request and runs fn on a linearizable view of a table that was not dropped. Rows that have only just
+// expired may be in it; see viewRows.
 func (s *Service) view(ctx context.Context, name string, h *dcpb.Header, table uint64, fn func(kv.Rows, *kv.Table) error) error {
 	r, _, err := s.admit(name, h)
 	if err != nil {
@@ -174,7 +175,7 @@ func withTable(op string, table uint64, fn func(kv.Rows, *kv.Table) error) func(
 		if err != nil {
 			return err
 		}
-		return fn(kv.Unpacked(rd), t)
+		return fn(kv.Live(rd), t)
 	}
 }
 

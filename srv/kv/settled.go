@@ -27,6 +27,7 @@ type wideRead struct {
 	at       uint64                 // a revision; 0: now
 	wanted   func(key []byte) bool  // the keys whose transactions it waits for; may be nil
 	replaced func(replace.Key) bool // the values whose replacement it waits for; may be nil
+	keys     [][]byte               // as in viewRows
 }
 
 func anyKey([]byte) bool { return true }
@@ -71,7 +72,7 @@ func (s *Service) tryView(
 		}
 		defer viewTaken()
 	}
-	err = s.view(ctx, r.op, r.header, r.table, func(rd kv.Rows, t *kv.Table) error {
+	err = s.viewRows(ctx, r.op, r.header, r.table, r.keys, func(rd kv.Rows, t *kv.Table) error {
 		if viewTaken(); t.Record.Prepared > 0 && r.wanted != nil {
 			isLater := func(intent *command.KVIntent) bool { return r.at != 0 && intent.Floor >= r.at }
 			open = slices.DeleteFunc(kv.Pending(rd, r.table, r.wanted), isLater)
@@ -111,7 +112,11 @@ func (s *Service) viewStat(ctx context.Context, r *dcpb.KVStatRequest, fn func(k
 	const op = "kv.stat"
 	var failed error
 	if r.Settled {
-		failed = s.viewAcknowledged(ctx, wideRead{op: op, header: r.Header, table: r.Table, wanted: anyKey}, fn)
+		if err := s.markTime(ctx, r); err != nil {
+			return err
+		}
+		read := wideRead{op: op, header: r.Header, table: r.Table, wanted: anyKey, keys: noKeys}
+		failed = s.viewAcknowledged(ctx, read, fn)
 		if failed == nil || dc.KindOf(failed) != dc.Unavailable {
 			return failed
 		}
@@ -159,35 +164,35 @@ func scanRead(op string, r *dcpb.KVScanRequest) wideRead {
 		return bytes.HasPrefix(key, prefix) && dc.CompareKeys(from, key) <= 0 &&
 			(len(r.To) == 0 || dc.CompareKeys(key, r.To) <= 0)
 	}
-	return wideRead{op, r.Header, r.Table, r.At, wanted, readByScan(r)}
+	return wideRead{op, r.Header, r.Table, r.At, wanted, readByScan(r), nil}
 }
 
 // viewListed is view for List. A directory is a part of one row.
 func (s *Service) viewListed(ctx context.Context, r *dcpb.KVListRequest, fn func(kv.Rows, *kv.Table) error) error {
 	const op = "kv.list"
 	if len(r.Dir) == 0 {
-		return s.viewSettled(ctx, wideRead{op, r.Header, r.Table, r.At, anyKey, nil}, fn)
+		return s.viewSettled(ctx, wideRead{op, r.Header, r.Table, r.At, anyKey, nil, nil}, fn)
 	}
 	release, err := s.awaitRows(ctx, dc.GroupID(r.Header.GetGroup()), func() rowSet { return rowsOf(r.Table, r.Dir) })
 	if err != nil {
 		return err
 	}
 	defer release()
-	return s.view(ctx, op, r.Header, r.Table, fn)
+	return s.viewRows(ctx, op, r.Header, r.Table, nil, fn)
 }
 
 // viewGets is view for Gets. The gets of different callers share a batch, and none waits for the rows of another.
 func (s *Service) viewGets(ctx context.Context, r *dcpb.KVGetsRequest, fn func(kv.Rows, *kv.Table) error) error {
 	const op = "kv.get"
-	if !r.Settled {
-		return s.viewFor(ctx, op, r, fn)
-	}
 	keys := r.Keys[:min(len(r.Keys), dc.MaxConvoy)]
+	if !r.Settled {
+		return s.viewFor(ctx, op, r, keys, fn)
+	}
 	isNamed := func(key []byte) bool { // a lock is on a row with all its columns
 		row := dc.Route(key, false)
 		return slices.ContainsFunc(keys, func(named []byte) bool { return bytes.Equal(dc.Route(named, false), row) })
 	}
-	read := wideRead{op: op, header: r.Header, table: r.Table, wanted: isNamed}
+	read := wideRead{op: op, header: r.Header, table: r.Table, wanted: isNamed, keys: keys}
 	if r.Values {
 		read.replaced = func(k replace.Key) bool { return k.Table == r.Table && isNamed([]byte(k.Name)) }
 	}

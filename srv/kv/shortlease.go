@@ -7,6 +7,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/shortlease"
+	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
 )
@@ -23,10 +24,12 @@ func (s *Service) mayLease(r getRequest) bool {
 	return r.GetShortLease() != nil && s.cfg.Formats.Check(dc.Format012) == nil
 }
 
-// viewFor is view. It relies on clocks only for a caller that does so itself.
-func (s *Service) viewFor(ctx context.Context, op string, r getRequest, fn func(kv.Rows, *kv.Table) error) error {
+// viewFor is viewRows. It relies on clocks only for a caller that does so itself.
+func (s *Service) viewFor(
+	ctx context.Context, op string, r getRequest, keys [][]byte, fn func(kv.Rows, *kv.Table) error,
+) error {
 	if !s.mayLease(r) {
-		return s.view(ctx, op, r.GetHeader(), r.GetTable(), fn)
+		return s.viewRows(ctx, op, r.GetHeader(), r.GetTable(), keys, fn)
 	}
 	t, err := s.admitTerm(ctx, op, r.GetHeader())
 	if err != nil {
@@ -36,7 +39,10 @@ func (s *Service) viewFor(ctx context.Context, op string, r getRequest, fn func(
 	if one, ok := r.(*dcpb.KVGetRequest); ok {
 		read = leaseKey(one.Table, one.Key)
 	}
-	return t.shortLeases.ViewOf(ctx, t.r, read, withTable(op, r.GetTable(), fn))
+	view := func(ctx context.Context, fn func(storage.Reader) error) error {
+		return t.shortLeases.ViewOf(ctx, t.r, read, fn)
+	}
+	return t.viewCurrent(ctx, view, r.GetTable(), keys, withTable(op, r.GetTable(), fn))
 }
 
 // grantShort adds a short lease to the reply about a row if it can, and with it the value if that is small.
@@ -47,7 +53,7 @@ func (s *Service) grantShort(
 		return
 	}
 	t := s.leaders.Of(dc.GroupID(r.GetHeader().GetGroup()))
-	if t == nil {
+	if t == nil || row.ExpiresMs != 0 && t.timeLeft(row.ExpiresMs) < 2*dc.LongestShortLease {
 		return
 	}
 	leased := shortlease.Key{Table: r.GetTable(), Name: string(key), Expires: row.ExpiresMs != 0}

@@ -57,6 +57,8 @@ type term struct {
 	writers                      writers
 	mover                        mover
 	traffic                      traffic
+	nextExpiry                   nextExpiry
+	expirer                      expirer               // the chore of expiries alone uses it
 	stuck                        map[stuckRange]uint64 // see splitLarge; the chore of plans alone uses it
 }
 
@@ -214,6 +216,7 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 		case kv.Resized:
 			t.plans.add(ev.Table, ev.AtMs+planEvery.Milliseconds())
 		case kv.Expiring:
+			t.nextExpiry.lower(ev.AtMs)
 			t.expiries.add(0, ev.AtMs)
 		case kv.Lent:
 			t.intents.add(0, ev.AtMs+lendPatience.Milliseconds())
@@ -275,18 +278,6 @@ func (t *term) local(table uint64, fn func(kv.Rows, *kv.Table)) error {
 		}
 		return nil
 	})
-}
-
-// expire removes some rows that are due, and finds when the next is. What comes meanwhile is heard of by applied.
-func (t *term) expire(ctx context.Context, _ uint64) (next int64, err error) {
-	err = t.r.Local(func(rd storage.Reader) error {
-		next = kv.NextExpiry(rd)
-		return nil
-	})
-	if err == nil && next != 0 && next <= t.r.Clock() {
-		_, err = t.do(ctx, &command.KVExpire{})
-	}
-	return next, err
 }
 
 // sweep removes some rows of a dropped table. The home has meta forget it in the end; until the members know, it must be found as unswept.

@@ -47,7 +47,15 @@ func (s *Service) Txns(ctx context.Context, r *dcpb.KVTxnsRequest) (res *command
 		return nil, err
 	}
 	defer release()
-	err = rep.View(ctx, func(rd storage.Reader) (err error) {
+	t, err := s.admitTerm(ctx, op, r.Header)
+	if err != nil {
+		return nil, err
+	}
+	keys := noKeys
+	for key := range f.reads {
+		keys = append(keys, []byte(key.Name))
+	}
+	err = t.viewCurrent(ctx, rep.View, c.Table, keys, func(rd storage.Reader) (err error) {
 		res, err = kv.ReadTxns(rd, c)
 		return err
 	})

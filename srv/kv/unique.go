@@ -85,7 +85,7 @@ func (s *Service) Probe(ctx context.Context, r *dcpb.KVProbeRequest) (*dcpb.KVPr
 	}
 	// Reservations are read first, because one ends only when its value is in the state.
 	reply, now := &dcpb.KVProbeReply{Holders: t.reserved.holders(rep.Group(), r.Values)}, rep.Clock()
-	err = rep.View(ctx, withTable(op, r.Table, func(_ kv.Rows, open *kv.Table) error {
+	err = t.viewCurrent(ctx, rep.View, r.Table, nil, withTable(op, r.Table, func(_ kv.Rows, open *kv.Table) error {
 		_, err := partOf(open, op, r.Spans)
 		if err == nil {
 			reply.Holders = append(reply.Holders, open.UniqueHolders(r.Values, now)...)

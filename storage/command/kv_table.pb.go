@@ -259,6 +259,7 @@ type KVCommand struct {
 	Verdicts       []*KVVerdict   `protobuf:"bytes,111,rep,name=verdicts,proto3" json:"verdicts,omitempty"`                                   // for the unique indexes of tables in several groups
 	Unchecked      []byte         `protobuf:"bytes,112,opt,name=unchecked,proto3" json:"unchecked,omitempty"`                                 // why some verdicts are missing
 	Format015      bool           `protobuf:"varint,150,opt,name=format015,proto3" json:"format015,omitempty"`                                // puts keep KVRow.edits
+	Format016      bool           `protobuf:"varint,160,opt,name=format016,proto3" json:"format016,omitempty"`                                // rows that have expired are absent, and KVState.clock_ms is kept
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -658,6 +659,13 @@ func (x *KVCommand) GetUnchecked() []byte {
 func (x *KVCommand) GetFormat015() bool {
 	if x != nil {
 		return x.Format015
+	}
+	return false
+}
+
+func (x *KVCommand) GetFormat016() bool {
+	if x != nil {
+		return x.Format016
 	}
 	return false
 }
@@ -1589,8 +1597,9 @@ type KVSetAttr struct {
 	Uid           *uint32                `protobuf:"varint,4,opt,name=uid,proto3,oneof" json:"uid,omitempty"`
 	Gid           *uint32                `protobuf:"varint,5,opt,name=gid,proto3,oneof" json:"gid,omitempty"`
 	MtimeMs       *int64                 `protobuf:"varint,6,opt,name=mtime_ms,json=mtimeMs,proto3,oneof" json:"mtime_ms,omitempty"`
-	TtlMs         *int64                 `protobuf:"varint,7,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"` // since 0.3.0; how long the row lives from now on; 0: for ever
-	Caller        *KVCaller              `protobuf:"bytes,133,opt,name=caller,proto3" json:"caller,omitempty"`                 // format 0.13
+	TtlMs         *int64                 `protobuf:"varint,7,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`         // since 0.3.0; how long the row lives from now on; 0: for ever
+	Caller        *KVCaller              `protobuf:"bytes,133,opt,name=caller,proto3" json:"caller,omitempty"`                         // format 0.13
+	ExpiresMs     int64                  `protobuf:"varint,160,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"` // with ttl_ms: the row expires then instead. Format 0.16
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1679,6 +1688,13 @@ func (x *KVSetAttr) GetCaller() *KVCaller {
 		return x.Caller
 	}
 	return nil
+}
+
+func (x *KVSetAttr) GetExpiresMs() int64 {
+	if x != nil {
+		return x.ExpiresMs
+	}
+	return 0
 }
 
 // KVSetTable changes the settings that are present.
@@ -1811,6 +1827,7 @@ func (x *KVSetTable) GetDropIndex() string {
 // KVExpire removes some of the group's rows whose time to live is over.
 type KVExpire struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Entries       [][]byte               `protobuf:"bytes,1,rep,name=entries,proto3" json:"entries,omitempty"` // of the index of expiries; none: the first that are due. Format 0.16
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1843,6 +1860,13 @@ func (x *KVExpire) ProtoReflect() protoreflect.Message {
 // Deprecated: Use KVExpire.ProtoReflect.Descriptor instead.
 func (*KVExpire) Descriptor() ([]byte, []int) {
 	return file_kv_table_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *KVExpire) GetEntries() [][]byte {
+	if x != nil {
+		return x.Entries
+	}
+	return nil
 }
 
 type KVCondition struct {
@@ -2350,6 +2374,7 @@ type KVLoad struct {
 	Owner         *KVOwner               `protobuf:"bytes,3,opt,name=owner,proto3" json:"owner,omitempty"`
 	Pairs         []byte                 `protobuf:"bytes,4,opt,name=pairs,proto3" json:"pairs,omitempty"` // more rows, as AppendPair writes them; since version 3
 	Caller        *KVCaller              `protobuf:"bytes,5,opt,name=caller,proto3" json:"caller,omitempty"`
+	ExpiresMs     []int64                `protobuf:"varint,160,rep,packed,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"` // if present, one for each row; 0: as the table says. Format 0.16
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2415,6 +2440,13 @@ func (x *KVLoad) GetPairs() []byte {
 func (x *KVLoad) GetCaller() *KVCaller {
 	if x != nil {
 		return x.Caller
+	}
+	return nil
+}
+
+func (x *KVLoad) GetExpiresMs() []int64 {
+	if x != nil {
+		return x.ExpiresMs
 	}
 	return nil
 }
@@ -2667,6 +2699,7 @@ func (x *KVMerge) GetAuto() bool {
 type KVAdvance struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Revision      uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	Table         uint64                 `protobuf:"varint,160,opt,name=table,proto3" json:"table,omitempty"` // if it has history, that records the present time under a new revision. Format 0.16
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2704,6 +2737,13 @@ func (*KVAdvance) Descriptor() ([]byte, []int) {
 func (x *KVAdvance) GetRevision() uint64 {
 	if x != nil {
 		return x.Revision
+	}
+	return 0
+}
+
+func (x *KVAdvance) GetTable() uint64 {
+	if x != nil {
+		return x.Table
 	}
 	return 0
 }
@@ -2970,9 +3010,10 @@ type KVMove struct {
 	Start         []byte                 `protobuf:"bytes,5,opt,name=start,proto3" json:"start,omitempty"`
 	End           []byte                 `protobuf:"bytes,6,opt,name=end,proto3" json:"end,omitempty"`
 	Hashed        bool                   `protobuf:"varint,7,opt,name=hashed,proto3" json:"hashed,omitempty"`
-	Range         *KVRange               `protobuf:"bytes,8,opt,name=range,proto3" json:"range,omitempty"`        // as the source had it at the last step
-	Revision      uint64                 `protobuf:"varint,9,opt,name=revision,proto3" json:"revision,omitempty"` // of the source when it released the range
-	Oldest        uint64                 `protobuf:"varint,10,opt,name=oldest,proto3" json:"oldest,omitempty"`    // revision from which on the range's history is whole
+	Range         *KVRange               `protobuf:"bytes,8,opt,name=range,proto3" json:"range,omitempty"`                       // as the source had it at the last step
+	Revision      uint64                 `protobuf:"varint,9,opt,name=revision,proto3" json:"revision,omitempty"`                // of the source when it released the range
+	Oldest        uint64                 `protobuf:"varint,10,opt,name=oldest,proto3" json:"oldest,omitempty"`                   // revision from which on the range's history is whole
+	ClockMs       int64                  `protobuf:"varint,160,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"` // of the source when it released the range
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3073,6 +3114,13 @@ func (x *KVMove) GetRevision() uint64 {
 func (x *KVMove) GetOldest() uint64 {
 	if x != nil {
 		return x.Oldest
+	}
+	return 0
+}
+
+func (x *KVMove) GetClockMs() int64 {
+	if x != nil {
+		return x.ClockMs
 	}
 	return 0
 }
@@ -3766,9 +3814,10 @@ type KVPrepare struct {
 	Id            []byte                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // of this attempt; see kv.NewTxnID
 	Coordinator   uint64                 `protobuf:"varint,2,opt,name=coordinator,proto3" json:"coordinator,omitempty"`
 	Parts         []*KVPart              `protobuf:"bytes,3,rep,name=parts,proto3" json:"parts,omitempty"`
-	Finish        []*KVOutcome           `protobuf:"bytes,4,rep,name=finish,proto3" json:"finish,omitempty"`    // of earlier transactions, which are finished first
-	Fence         *KVFence               `protobuf:"bytes,5,opt,name=fence,proto3" json:"fence,omitempty"`      // of the client's request
-	Claims        bool                   `protobuf:"varint,110,opt,name=claims,proto3" json:"claims,omitempty"` // stored: it has claimed values of unique indexes
+	Finish        []*KVOutcome           `protobuf:"bytes,4,rep,name=finish,proto3" json:"finish,omitempty"`                     // of earlier transactions, which are finished first
+	Fence         *KVFence               `protobuf:"bytes,5,opt,name=fence,proto3" json:"fence,omitempty"`                       // of the client's request
+	Claims        bool                   `protobuf:"varint,110,opt,name=claims,proto3" json:"claims,omitempty"`                  // stored: it has claimed values of unique indexes
+	ClockMs       int64                  `protobuf:"varint,160,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"` // stored: rows that expire later are present for it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3843,6 +3892,13 @@ func (x *KVPrepare) GetClaims() bool {
 		return x.Claims
 	}
 	return false
+}
+
+func (x *KVPrepare) GetClockMs() int64 {
+	if x != nil {
+		return x.ClockMs
+	}
+	return 0
 }
 
 // KVIntent describes a prepared transaction.
@@ -4238,6 +4294,7 @@ type KVResult struct {
 	Txns          []*KVResult            `protobuf:"bytes,40,rep,name=txns,proto3" json:"txns,omitempty"`                                      // of KVTxns: the results of the first transactions; the others have not run
 	Reads         []*KVRead              `protobuf:"bytes,41,rep,name=reads,proto3" json:"reads,omitempty"`                                    // of one of those
 	Refusal       *Refusal               `protobuf:"bytes,42,opt,name=refusal,proto3" json:"refusal,omitempty"`                                // of one of those
+	Entries       uint32                 `protobuf:"varint,160,opt,name=entries,proto3" json:"entries,omitempty"`                              // of KVExpire: how many of its entries it has handled
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4382,6 +4439,13 @@ func (x *KVResult) GetRefusal() *Refusal {
 		return x.Refusal
 	}
 	return nil
+}
+
+func (x *KVResult) GetEntries() uint32 {
+	if x != nil {
+		return x.Entries
+	}
+	return 0
 }
 
 // KVRow is a stored row or directory.
@@ -5048,7 +5112,8 @@ type KVState struct {
 	Timed         bool                   `protobuf:"varint,2,opt,name=timed,proto3" json:"timed,omitempty"` // revisions are at least the log's clock, in microseconds: the group shares a table with others
 	Moves         uint64                 `protobuf:"varint,3,opt,name=moves,proto3" json:"moves,omitempty"`
 	Intents       uint64                 `protobuf:"varint,4,opt,name=intents,proto3" json:"intents,omitempty"`
-	Settled       uint64                 `protobuf:"varint,5,opt,name=settled,proto3" json:"settled,omitempty"` // all intents before this one are
+	Settled       uint64                 `protobuf:"varint,5,opt,name=settled,proto3" json:"settled,omitempty"`                  // all intents before this one are
+	ClockMs       int64                  `protobuf:"varint,160,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"` // rows that expire up to this time are absent; it never goes back. Format 0.16
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5118,11 +5183,18 @@ func (x *KVState) GetSettled() uint64 {
 	return 0
 }
 
+func (x *KVState) GetClockMs() int64 {
+	if x != nil {
+		return x.ClockMs
+	}
+	return 0
+}
+
 var File_kv_table_proto protoreflect.FileDescriptor
 
 const file_kv_table_proto_rawDesc = "" +
 	"\n" +
-	"\x0ekv_table.proto\x12\rdc.command.v1\x1a\fcommon.proto\x1a\x0ekv_index.proto\x1a\rkv_text.proto\"\xe6\x0f\n" +
+	"\x0ekv_table.proto\x12\rdc.command.v1\x1a\fcommon.proto\x1a\x0ekv_index.proto\x1a\rkv_text.proto\"\x85\x10\n" +
 	"\tKVCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12(\n" +
 	"\x03put\x18\x02 \x01(\v2\x14.dc.command.v1.KVPutH\x00R\x03put\x121\n" +
@@ -5170,7 +5242,8 @@ const file_kv_table_proto_rawDesc = "" +
 	"\x0felsewhere_bytes\x18F \x01(\x04R\x0eelsewhereBytes\x124\n" +
 	"\bverdicts\x18o \x03(\v2\x18.dc.command.v1.KVVerdictR\bverdicts\x12\x1c\n" +
 	"\tunchecked\x18p \x01(\fR\tunchecked\x12\x1d\n" +
-	"\tformat015\x18\x96\x01 \x01(\bR\tformat015B\x04\n" +
+	"\tformat015\x18\x96\x01 \x01(\bR\tformat015\x12\x1d\n" +
+	"\tformat016\x18\xa0\x01 \x01(\bR\tformat016B\x04\n" +
 	"\x02op\"A\n" +
 	"\aKVOwner\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
@@ -5233,7 +5306,7 @@ const file_kv_table_proto_rawDesc = "" +
 	"\x02to\x18\x03 \x01(\fR\x02to\x12\x1d\n" +
 	"\n" +
 	"no_replace\x18\x04 \x01(\bR\tnoReplace\x120\n" +
-	"\x06caller\x18\x85\x01 \x01(\v2\x17.dc.command.v1.KVCallerR\x06caller\"\x99\x02\n" +
+	"\x06caller\x18\x85\x01 \x01(\v2\x17.dc.command.v1.KVCallerR\x06caller\"\xb9\x02\n" +
 	"\tKVSetAttr\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x17\n" +
@@ -5242,7 +5315,9 @@ const file_kv_table_proto_rawDesc = "" +
 	"\x03gid\x18\x05 \x01(\rH\x02R\x03gid\x88\x01\x01\x12\x1e\n" +
 	"\bmtime_ms\x18\x06 \x01(\x03H\x03R\amtimeMs\x88\x01\x01\x12\x1a\n" +
 	"\x06ttl_ms\x18\a \x01(\x03H\x04R\x05ttlMs\x88\x01\x01\x120\n" +
-	"\x06caller\x18\x85\x01 \x01(\v2\x17.dc.command.v1.KVCallerR\x06callerB\a\n" +
+	"\x06caller\x18\x85\x01 \x01(\v2\x17.dc.command.v1.KVCallerR\x06caller\x12\x1e\n" +
+	"\n" +
+	"expires_ms\x18\xa0\x01 \x01(\x03R\texpiresMsB\a\n" +
 	"\x05_modeB\x06\n" +
 	"\x04_uidB\x06\n" +
 	"\x04_gidB\v\n" +
@@ -5274,9 +5349,9 @@ const file_kv_table_proto_rawDesc = "" +
 	"\f_range_bytesB\r\n" +
 	"\v_range_loadB\a\n" +
 	"\x05_hashB\r\n" +
-	"\v_drop_index\"\n" +
-	"\n" +
-	"\bKVExpire\"\xa1\x01\n" +
+	"\v_drop_index\"$\n" +
+	"\bKVExpire\x12\x18\n" +
+	"\aentries\x18\x01 \x03(\fR\aentries\"\xa1\x01\n" +
 	"\vKVCondition\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1d\n" +
 	"\aversion\x18\x02 \x01(\x04H\x00R\aversion\x88\x01\x01\x12\x16\n" +
@@ -5316,13 +5391,15 @@ const file_kv_table_proto_rawDesc = "" +
 	"\x03dir\x18\x04 \x01(\bR\x03dir\"0\n" +
 	"\x06KVPair\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\"\xbe\x01\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\"\xde\x01\n" +
 	"\x06KVLoad\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12)\n" +
 	"\x04rows\x18\x02 \x03(\v2\x15.dc.command.v1.KVPairR\x04rows\x12,\n" +
 	"\x05owner\x18\x03 \x01(\v2\x16.dc.command.v1.KVOwnerR\x05owner\x12\x14\n" +
 	"\x05pairs\x18\x04 \x01(\fR\x05pairs\x12/\n" +
-	"\x06caller\x18\x05 \x01(\v2\x17.dc.command.v1.KVCallerR\x06caller\"]\n" +
+	"\x06caller\x18\x05 \x01(\v2\x17.dc.command.v1.KVCallerR\x06caller\x12\x1e\n" +
+	"\n" +
+	"expires_ms\x18\xa0\x01 \x03(\x03R\texpiresMs\"]\n" +
 	"\x06KVDrop\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\"\n" +
 	"\ronly_if_empty\x18\x02 \x01(\bR\vonlyIfEmpty\x12\x19\n" +
@@ -5338,9 +5415,10 @@ const file_kv_table_proto_rawDesc = "" +
 	"\aKVMerge\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x12\n" +
-	"\x04auto\x18\x03 \x01(\bR\x04auto\"'\n" +
+	"\x04auto\x18\x03 \x01(\bR\x04auto\">\n" +
 	"\tKVAdvance\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x04R\brevision\"!\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x15\n" +
+	"\x05table\x18\xa0\x01 \x01(\x04R\x05table\"!\n" +
 	"\tKVHolders\x12\x14\n" +
 	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"4\n" +
 	"\x06KVJoin\x12\x14\n" +
@@ -5359,7 +5437,7 @@ const file_kv_table_proto_rawDesc = "" +
 	"\aindexes\x18d \x03(\v2\x1a.dc.command.v1.KVIndexSpecR\aindexes\"8\n" +
 	"\x06KVTold\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x18\n" +
-	"\aedition\x18\x02 \x01(\x04R\aedition\"\x80\x02\n" +
+	"\aedition\x18\x02 \x01(\x04R\aedition\"\x9c\x02\n" +
 	"\x06KVMove\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\x04R\x06source\x12\x16\n" +
@@ -5371,7 +5449,8 @@ const file_kv_table_proto_rawDesc = "" +
 	"\x05range\x18\b \x01(\v2\x16.dc.command.v1.KVRangeR\x05range\x12\x1a\n" +
 	"\brevision\x18\t \x01(\x04R\brevision\x12\x16\n" +
 	"\x06oldest\x18\n" +
-	" \x01(\x04R\x06oldest\"\xef\x02\n" +
+	" \x01(\x04R\x06oldest\x12\x1a\n" +
+	"\bclock_ms\x18\xa0\x01 \x01(\x03R\aclockMs\"\xef\x02\n" +
 	"\n" +
 	"KVMoveStep\x122\n" +
 	"\x04step\x18\x01 \x01(\x0e2\x1e.dc.command.v1.KVMoveStep.StepR\x04step\x12)\n" +
@@ -5437,14 +5516,15 @@ const file_kv_table_proto_rawDesc = "" +
 	"\x13otherwise_elsewhere\x18o \x03(\fR\x12otherwiseElsewhere\"l\n" +
 	"\x06KVVote\x12+\n" +
 	"\x04then\x18\x01 \x01(\v2\x17.dc.command.v1.KVResultR\x04then\x125\n" +
-	"\totherwise\x18\x02 \x01(\v2\x17.dc.command.v1.KVResultR\totherwise\"\xe2\x01\n" +
+	"\totherwise\x18\x02 \x01(\v2\x17.dc.command.v1.KVResultR\totherwise\"\xfe\x01\n" +
 	"\tKVPrepare\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12 \n" +
 	"\vcoordinator\x18\x02 \x01(\x04R\vcoordinator\x12+\n" +
 	"\x05parts\x18\x03 \x03(\v2\x15.dc.command.v1.KVPartR\x05parts\x120\n" +
 	"\x06finish\x18\x04 \x03(\v2\x18.dc.command.v1.KVOutcomeR\x06finish\x12,\n" +
 	"\x05fence\x18\x05 \x01(\v2\x16.dc.command.v1.KVFenceR\x05fence\x12\x16\n" +
-	"\x06claims\x18n \x01(\bR\x06claims\"\x83\x01\n" +
+	"\x06claims\x18n \x01(\bR\x06claims\x12\x1a\n" +
+	"\bclock_ms\x18\xa0\x01 \x01(\x03R\aclockMs\"\x83\x01\n" +
 	"\bKVIntent\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12 \n" +
 	"\vcoordinator\x18\x02 \x01(\x04R\vcoordinator\x12\x14\n" +
@@ -5469,7 +5549,7 @@ const file_kv_table_proto_rawDesc = "" +
 	"\boutcomes\x18\x01 \x03(\v2\x18.dc.command.v1.KVOutcomeR\boutcomes\"5\n" +
 	"\tKVResolve\x12\x10\n" +
 	"\x03ids\x18\x01 \x03(\fR\x03ids\x12\x16\n" +
-	"\x06forget\x18\x02 \x03(\fR\x06forget\"\x95\x05\n" +
+	"\x06forget\x18\x02 \x03(\fR\x06forget\"\xb0\x05\n" +
 	"\bKVResult\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12&\n" +
 	"\x03row\x18\x02 \x01(\v2\x14.dc.command.v1.KVRowR\x03row\x12\x1c\n" +
@@ -5487,7 +5567,8 @@ const file_kv_table_proto_rawDesc = "" +
 	"\rrefused_table\x18R \x01(\x04R\frefusedTable\x12+\n" +
 	"\x04txns\x18( \x03(\v2\x17.dc.command.v1.KVResultR\x04txns\x12+\n" +
 	"\x05reads\x18) \x03(\v2\x15.dc.command.v1.KVReadR\x05reads\x120\n" +
-	"\arefusal\x18* \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\"\xf1\x02\n" +
+	"\arefusal\x18* \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\x12\x19\n" +
+	"\aentries\x18\xa0\x01 \x01(\rR\aentries\"\xf1\x02\n" +
 	"\x05KVRow\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x18\n" +
@@ -5580,13 +5661,14 @@ const file_kv_table_proto_rawDesc = "" +
 	"\x06FROZEN\x10\x03\x12\f\n" +
 	"\bRELEASED\x10\x04\x12\b\n" +
 	"\x04LEFT\x10\x05\x12\f\n" +
-	"\bARRIVING\x10\x06\"\x85\x01\n" +
+	"\bARRIVING\x10\x06\"\xa1\x01\n" +
 	"\aKVState\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x14\n" +
 	"\x05timed\x18\x02 \x01(\bR\x05timed\x12\x14\n" +
 	"\x05moves\x18\x03 \x01(\x04R\x05moves\x12\x18\n" +
 	"\aintents\x18\x04 \x01(\x04R\aintents\x12\x18\n" +
-	"\asettled\x18\x05 \x01(\x04R\asettled*e\n" +
+	"\asettled\x18\x05 \x01(\x04R\asettled\x12\x1a\n" +
+	"\bclock_ms\x18\xa0\x01 \x01(\x03R\aclockMs*e\n" +
 	"\x05KVHow\x12\x12\n" +
 	"\x0eKV_HOW_REPLACE\x10\x00\x12\x11\n" +
 	"\rKV_HOW_APPEND\x10\x01\x12\x10\n" +

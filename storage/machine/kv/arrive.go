@@ -141,6 +141,9 @@ func (a applier) conclude(m *command.KVMove, adopt bool) (*command.KVResult, err
 			s.abandon(g)
 		}
 		s.flush()
+		if adopt && m.ClockMs != 0 {
+			a.markTime(m.Table)
+		}
 	}
 	a.tx.Set(concludedKey(m.Source), tuple.AppendUint(nil, m.Id))
 	return &command.KVResult{}, nil
@@ -157,6 +160,7 @@ func (s *stage) adopt(m *command.KVMove, g *Range) {
 	s.Record.Rows += uint64(g.Rows)
 	s.Record.Bytes += uint64(g.Bytes)
 	s.state.Revision, s.Record.Oldest = max(s.state.Revision, m.Revision), max(s.Record.Oldest, m.Oldest)
+	s.state.ClockMs = max(s.state.ClockMs, m.ClockMs) // rows that had expired there must not come back here
 	s.tx.Emit(Resized{s.id, s.tx.Clock()})
 }
 

@@ -131,7 +131,8 @@ func TestAFinishWritesAtTheRevisionOfTheDecision(t *testing.T) {
 	}
 	look(run, func(r Rows) {
 		for at, want := range map[uint64]string{floor: "old", floor + 1: "new"} {
-			if got := Row(past{r, at}, table, []byte("a")); string(got.Value) != want || got.Revision != at {
+			got := Row(past{now: r, revision: at}, table, []byte("a"))
+			if string(got.Value) != want || got.Revision != at {
 				t.Errorf("at %d: %v, want %s", at, got, want)
 			}
 		}

@@ -28,7 +28,9 @@ func (a applier) drop(c *command.KVDrop) (*command.KVResult, error) {
 		} else if err != nil {
 			return nil, err
 		}
-		if s.hasRows() {
+		if _, empty, err := s.onlyExpired(op, nil); err != nil {
+			return nil, err
+		} else if !empty {
 			return nil, dc.Errorf(dc.NotEmpty, op, "", dc.TableHasRows)
 		}
 		if s.Record.Prepared > 0 {

@@ -2,6 +2,7 @@ package kv
 
 import (
 	"bytes"
+	"iter"
 
 	"missingos/srv/dc"
 	"missingos/storage"
@@ -61,6 +62,7 @@ func (s *stage) flushExpiries() {
 			next = e.atMs
 		}
 	}
+	s.expiries = nil
 	if next != 0 {
 		s.tx.Emit(Expiring{AtMs: next})
 	}
@@ -71,7 +73,7 @@ func (s *stage) end(ttlMs int64) int64 {
 	if ttlMs == 0 {
 		return 0
 	}
-	return s.tx.Clock() + ttlMs
+	return max(s.tx.Clock(), s.nowMs) + ttlMs
 }
 
 // CheckTTL tells whether rows may live so long.
@@ -83,32 +85,53 @@ func CheckTTL(op string, ttlMs int64) error {
 }
 
 // expire removes rows whose time to live is over by the log's clock, each under a revision of its own.
-func (a applier) expire() (*command.KVResult, error) {
-	res := &command.KVResult{}
-	var due [][]byte
-	for k := range a.tx.Scan(storage.Span{Start: []byte{rowExpiry}, End: expiryKey(a.tx.Clock()+1, 0, nil), KeysOnly: true}) {
-		if len(due) == expireRows {
-			res.More = true
-			break
-		}
-		due = append(due, bytes.Clone(k))
+func (a applier) expire(c *command.KVExpire) (*command.KVResult, error) {
+	res, due := &command.KVResult{}, c.Entries
+	if len(due) == 0 {
+		due, res.More = a.firstDue()
 	}
+	var s *stage // consecutive rows of a table share one
+	postponed := false
+	flush := func() {
+		if s != nil {
+			s.flush()
+		}
+		if postponed && a.nowMs != 0 { // the index no longer tells reads that the row has expired
+			a.advance(&command.KVAdvance{Table: s.id})
+		}
+		s, postponed = nil, false
+	}
+	defer flush()
 	undoBytes := 0
 	for _, k := range due {
-		_, table, key := takeExpiry(k)
-		s, err := a.stage("kv.expire", table)
-		if err != nil { // dropped: the sweep does not know of these
+		if len(c.Entries) > 0 {
+			res.Entries++
+		}
+		atMs, table, key := takeExpiry(k)
+		if _, indexed := a.tx.Get(k); !indexed {
+			continue
+		}
+		if atMs > a.tx.Clock() { // the leader's clock was set back
+			a.tx.Emit(Expiring{AtMs: atMs})
+			continue
+		}
+		if s == nil || s.id != table || len(key) == 0 || a.nowMs == 0 {
+			flush()
+			s, _ = a.stage("kv.expire", table)
+		}
+		if s == nil { // dropped: the sweep does not know of these
 			a.tx.Delete(k)
 			continue
 		}
 		if len(key) == 0 { // that is enough for one command
 			s.trim()
-			res.More = true
+			s, res.More = nil, true
 			break
 		}
 		a.tx.Delete(k)
-		s.expireRow(key)
-		s.flush()
+		s.undoBytes, s.entryBytes = 0, 0
+		postponed = s.expireRow(key) || postponed
+		s.flushRows()
 		res.Revision, undoBytes = s.state.Revision, undoBytes+s.undoBytes+s.entryBytes
 		if undoBytes > dc.MaxKVUndoBytes {
 			res.More = true
@@ -118,18 +141,54 @@ func (a applier) expire() (*command.KVResult, error) {
 	return res, nil
 }
 
+// firstDue returns entries of the index for a command that names none.
+func (a applier) firstDue() (due [][]byte, more bool) {
+	span := storage.Span{Start: []byte{rowExpiry}, End: expiryKey(a.tx.Clock()+1, 0, nil), KeysOnly: true}
+	for k := range a.tx.Scan(span) {
+		if len(due) == expireRows {
+			return due, true
+		}
+		due = append(due, bytes.Clone(k))
+	}
+	return due, false
+}
+
 // expireRow removes a row whose time is over. One that this group may not write now is looked at again later, by when it may have changed or gone.
-func (s *stage) expireRow(key []byte) {
-	switch at := s.row(key).GetExpiresMs(); {
+func (s *stage) expireRow(key []byte) (postponed bool) {
+	switch at := s.record(key).GetExpiresMs(); {
 	case at == 0 || at > s.tx.Clock():
 	case s.writable("", key) != nil:
 		s.reindex(key, 0, s.tx.Clock()+expireAgainMs)
 		s.flushExpiries()
+		return true
 	default:
-		s.nextRevision()
-		s.set(key, nil)
-		s.keepParent(key)
-		s.tx.Emit(Resized{s.id, s.tx.Clock()})
+		s.removeExpired(key)
+		if !s.written {
+			s.tx.Emit(Resized{s.id, s.tx.Clock()})
+		}
+	}
+	return false
+}
+
+// An ExpiryEntry is a record of the index of expiries.
+type ExpiryEntry struct {
+	Key   []byte // for command.KVExpire; valid until the next entry
+	AtMs  int64
+	Table uint64
+}
+
+// ExpiryEntries yields the index in order, from a time on and after a key, which may be nil.
+func ExpiryEntries(r storage.Reader, fromMs int64, after []byte) iter.Seq[ExpiryEntry] {
+	span := storage.Span{Start: expiryKey(fromMs, 0, nil), End: []byte{rowExpiry + 1}, KeysOnly: true}
+	if bytes.Compare(after, span.Start) >= 0 {
+		span.Start = append(bytes.Clone(after), 0)
+	}
+	return func(yield func(ExpiryEntry) bool) {
+		for k := range r.Scan(span) {
+			if atMs, table, _ := takeExpiry(k); !yield(ExpiryEntry{k, atMs, table}) {
+				return
+			}
+		}
 	}
 }
 

@@ -54,7 +54,7 @@ func Conclude(tx storage.Tx, self dc.GroupID, table uint64, others []storage.Gro
 	}
 	t.Indexes, t.Kept, t.HistoryMs, t.Versions, t.Safeguards = nil, nil, 0, 0, nil
 	tx.Set(tableKey(table), encode(t))
-	a := applier{tx: &unpackingTx{tx, unpacked{stored: tx}}, version: Version, origins: true}
+	a := applier{tx: &unpackingTx{Tx: tx, unpacked: unpacked{stored: tx}}, version: Version, origins: true}
 	for _, intent := range Pending(tx, table, func([]byte) bool { return true }) {
 		c := &command.KVPrepare{}
 		if g, ok := stateOf(others, intent.Coordinator); ok && load(tx, preparedKey(intent.Id), c) {

@@ -60,11 +60,41 @@ func (s *stage) remember() {
 			mark = markDelete
 		}
 		s.store(undoKey(stored, revision), withMovedTo(before, s.movedTo[string(stored)]))
-		s.tx.Set(markKey(stored, revision), append(tuple.AppendUint(nil, uint64(s.tx.Clock())), mark))
+		s.tx.Set(markKey(stored, revision), append(tuple.AppendUint(nil, uint64(max(s.tx.Clock(), s.nowMs))), mark))
 	}
 	if s.tx.Emit(Changed{s.id}); s.Record.TrimMs == 0 {
 		s.trimAt(s.tx.Clock() + s.Record.HistoryMs)
 	}
+}
+
+// markTime adds a revision to a table's history that changes nothing, with a mark that has no key. Reads as of that
+// revision lack the rows that have expired by now.
+func (a applier) markTime(table uint64) {
+	s, err := a.stage("kv.stat", table)
+	if err != nil || s.Record.HistoryMs == 0 {
+		return
+	}
+	atMs := tuple.AppendUint(nil, uint64(max(a.nowMs, s.state.ClockMs)))
+	s.tx.Set(markKey(tablePrefix(table), s.nextRevision()), append(atMs, markOther))
+	if s.Record.TrimMs == 0 {
+		s.trimAt(s.tx.Clock() + s.Record.HistoryMs)
+	}
+	s.changed, s.amended = false, true
+	s.flush()
+}
+
+// timeOf returns the time of a table's last mark up to a revision; 0 if none is kept.
+func timeOf(r storage.Reader, table, revision uint64) (atMs int64) {
+	prefix := tablePrefix(table)
+	span := storage.Span{Start: markKey(prefix, loadTable(r, table).Trimmed), End: markKey(prefix, revision+1)}
+	if span.Reverse = true; bytes.Compare(span.Start, span.End) >= 0 {
+		return 0
+	}
+	for _, v := range r.Scan(span) {
+		at, _, _ := tuple.TakeUint(v)
+		return int64(at)
+	}
+	return 0
 }
 
 // trimAt puts the table into the index of expiries, under the empty key; 0 takes it out.
@@ -100,7 +130,9 @@ func (s *stage) trim() {
 	for _, k := range old {
 		stored, revision := takeMark(k)
 		s.tx.Delete(k)
-		s.erase(undoKey(stored, revision))
+		if len(stored) > tableBytes { // see markTime
+			s.erase(undoKey(stored, revision))
+		}
 		s.Record.Trimmed, s.Record.Oldest = revision, max(s.Record.Oldest, revision)
 	}
 	s.trimAt(next)
@@ -138,7 +170,7 @@ func Changes(r Rows, table uint64, from Position, wanted func(key []byte) bool, 
 		c, mark := Change{Entry{Key: pathOf(stored)}, revision}, v[len(v)-1]
 		if mark != markOther && wanted(c.Key) {
 			if mark == markPut {
-				c.Row = Row(past{r, revision}, table, c.Key)
+				c.Row = Row(past{now: r, revision: revision}, table, c.Key)
 			}
 			changes = append(changes, c)
 		}

@@ -210,7 +210,7 @@ func (x TextIndex) recordKey(key []byte) []byte {
 // Row reads a row of the table, whether the group serves it or not. It returns nil for a directory and for no row.
 func (x TextIndex) Row(r Rows, key []byte) *command.KVRow {
 	if row := storedRow(r, x.table.id, key); !row.GetDir() {
-		return row
+		return unlessExpired(r, row)
 	}
 	return nil
 }

@@ -145,6 +145,7 @@ func (s *stage) release(m *command.KVMove, g *Range, counted *command.KVRange) {
 	if m.Revision, m.Oldest = s.state.Revision, s.Record.Oldest; s.Record.HistoryMs == 0 {
 		m.Oldest = m.Revision
 	}
+	m.ClockMs = s.nowMs
 	s.tx.Emit(Changed{s.id}) // watchers that wait here have to ask elsewhere
 }
 

@@ -58,15 +58,23 @@ func (s *stage) lend(c *command.KVLend) (*command.KVResult, error) {
 	if err := s.guard(op, c.Rename.Caller).checkMoveAway(s.tx, s.id, c.Rename); err != nil {
 		return nil, err
 	}
-	rows, err := subtree(s.tx, s.id, from, dc.MaxCommandBytes-64*dc.KiB) // they travel in one command
+	rows, err := s.rowsToMove(from, dc.MaxCommandBytes-64*dc.KiB) // they travel in one command
 	if err != nil {
 		return nil, err
 	}
-	if len(rows) == 0 {
+	if len(rows) == 0 || expired(s.tx, s.record(from)) {
 		return nil, dc.Errorf(dc.NotFound, op, shorten(from), "")
 	}
 	if err := s.checkQuota(op, c.Rename.To, len(rows)*(len(c.Rename.To)-len(from))); err != nil {
 		return nil, err
+	}
+	for _, e := range rows { // they would come back in a group whose clock is behind
+		if expired(s.tx, e.Row) {
+			s.removeExpired(e.Key)
+		}
+	}
+	if err := s.checkUndo(op); err != nil {
+		return nil, awaitSweep(op, from)
 	}
 	s.state.Intents++
 	s.Record.Intents++

@@ -18,7 +18,14 @@ func (s *stage) load(c *command.KVLoad) (*command.KVResult, error) {
 	s.survey(rows)
 	s.reserve(rows)
 	guard := s.guard(op, c.Caller)
-	for _, p := range rows {
+	for i, p := range rows {
+		endMs := s.end(s.Record.TtlMs)
+		if i < len(c.ExpiresMs) && c.ExpiresMs[i] != 0 {
+			endMs = c.ExpiresMs[i]
+		}
+		if endMs != 0 && endMs <= s.nowMs {
+			continue
+		}
 		if err := s.writable(op, p.Key); err != nil {
 			return nil, err
 		}
@@ -32,12 +39,13 @@ func (s *stage) load(c *command.KVLoad) (*command.KVResult, error) {
 		if err := CheckValue(op, p.Key, uint64(len(p.Value))); err != nil {
 			return nil, err
 		}
-		s.write(p.Key, p.Value, old, true, c.Owner)
+		s.writeUntil(p.Key, p.Value, old, endMs, c.Owner)
 		if err := s.checkReplaced(op); err != nil {
 			return nil, err
 		}
 	}
-	s.packing = s.version > 2 && len(rows) >= packRows && s.packable()
+	// The rows of a pack have one time of expiry.
+	s.packing = s.version > 2 && len(rows) >= packRows && len(c.ExpiresMs) == 0 && s.packable()
 	return &command.KVResult{}, s.checkRows(op, before)
 }
 
@@ -73,7 +81,7 @@ func (s *stage) survey(rows []command.Pair) {
 			least = p.Key
 		}
 	}
-	if len(rows) < 2 || s.row(least) != nil { // then there is no gap, and a look is cheaper than a scan
+	if len(rows) < 2 || s.record(least) != nil { // then there is no gap, and a look is cheaper than a scan
 		return
 	}
 	s.blank = storage.Span{Start: rowKey(s.id, least), End: under(rowKey(s.id, greatest)).End, KeysOnly: true}

@@ -58,7 +58,7 @@ func (t *Table) Lookup(op string, r Rows, p Part, v *Viewer, l Lookup) (iter.Seq
 		for value, stored := range l.entries(r, t.id, ix.Spec.Id) {
 			e := Entry{Key: pathOf(stored), Indexed: value}
 			if bytes.HasPrefix(e.Key, l.Prefix) && p.Has(e.Key) {
-				e.Row = storedRow(r, t.id, e.Key)
+				e.Row = unlessExpired(r, storedRow(r, t.id, e.Key))
 			}
 			if e.Row == nil || !mayRead(e.Key, e.Row) {
 				e = Entry{}

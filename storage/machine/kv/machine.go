@@ -54,6 +54,7 @@ type applier struct {
 	anyRanges      bool   // see command.KVCommand
 	format013      bool   // see command.KVCommand
 	format015      bool   // see command.KVCommand
+	nowMs          int64  // see groupClock; 0 before format 0.16
 	revision       uint64 // if not 0, that of all changes; whoever sets it stores the group's revision afterwards
 
 	unique *uniqueChecks // nil: unique indexes are not checked
@@ -61,8 +62,9 @@ type applier struct {
 }
 
 func newApplier(tx storage.Tx, c *command.KVCommand) applier {
+	nowMs := groupClock(tx, c)
 	return applier{
-		tx: &unpackingTx{tx, unpacked{stored: tx}}, version: c.Version, origins: c.Origins,
+		tx: &unpackingTx{tx, unpacked{stored: tx}, nowMs}, nowMs: nowMs, version: c.Version, origins: c.Origins,
 		elsewhereBytes: c.ElsewhereBytes, seesTrash: seesTrash(c), anyRanges: c.AnyRanges,
 		format013: c.Format013, format015: c.Format015, unique: &uniqueChecks{command: c},
 	}
@@ -94,7 +96,7 @@ func (a applier) apply(c *command.KVCommand) (*command.KVResult, error) {
 	case *command.KVCommand_SetTable:
 		return a.staged("kv.ctl", op.SetTable.Table, func(s *stage) (*command.KVResult, error) { return s.setTable(op.SetTable) })
 	case *command.KVCommand_Expire:
-		return a.expire()
+		return a.expire(op.Expire)
 	case *command.KVCommand_Drop:
 		return a.drop(op.Drop)
 	case *command.KVCommand_EndTrash:
@@ -106,7 +108,7 @@ func (a applier) apply(c *command.KVCommand) (*command.KVResult, error) {
 	case *command.KVCommand_Merge:
 		return a.amending("kv.merge", op.Merge.Table, func(s *stage) error { return s.merge(op.Merge) })
 	case *command.KVCommand_Advance:
-		return advance(a.tx, op.Advance)
+		return a.advance(op.Advance), nil
 	case *command.KVCommand_Join:
 		return a.amending(opMove, op.Join.Table, func(s *stage) error { return s.join(op.Join) })
 	case *command.KVCommand_Tell:
@@ -309,8 +311,10 @@ func (s *stage) remove(c *command.KVRemove) (*command.KVResult, error) {
 		return nil, dc.Errorf(dc.IsDir, op, shorten(c.Key), "")
 	case !isDir && c.Dir:
 		return nil, dc.Errorf(dc.NotDir, op, shorten(c.Key), "")
-	case isDir && s.below(c.Key):
-		return nil, dc.Errorf(dc.NotEmpty, op, shorten(c.Key), "there are columns below it")
+	case isDir:
+		if err := s.emptyDir(op, c.Key); err != nil {
+			return nil, err
+		}
 	}
 	s.nextRevision()
 	s.keepRemoved(c, old)
@@ -390,7 +394,7 @@ func (s *stage) setAttr(c *command.KVSetAttr) (*command.KVResult, error) {
 		if r.Dir {
 			return nil, dc.Errorf(dc.IsDir, op, shorten(c.Key), "a time to live is a row's; `ttl` in the table's ctl sets that of all new ones")
 		}
-		r.ExpiresMs = s.end(*c.TtlMs)
+		r.ExpiresMs = cmp.Or(c.ExpiresMs, s.end(*c.TtlMs))
 	}
 	s.nextRevision() // the group's; the row's version is that of its value
 	s.set(c.Key, r)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"iter"
 	"math"
+	"sync"
 
 	"missingos/srv/dc"
 	"missingos/storage"
@@ -14,7 +15,8 @@ func At(r Rows, op string, table, revision uint64) (Rows, error) {
 	if revision == 0 {
 		return r, nil
 	}
-	return past{r, revision}, kept(r, op, table, revision)
+	expiredMs := sync.OnceValue(func() int64 { return min(expiredBy(r), timeOf(r, table, revision)) })
+	return past{r, revision, expiredMs}, kept(r, op, table, revision)
 }
 
 func kept(r storage.Reader, op string, table, revision uint64) error {
@@ -31,8 +33,9 @@ func kept(r storage.Reader, op string, table, revision uint64) error {
 
 // past reads rows of one table through its undo records (docs/design/tables.md#history). An empty record says that there was no row.
 type past struct {
-	now      Rows
-	revision uint64
+	now       Rows
+	revision  uint64
+	expiredMs func() int64 // rows that had expired by this time are absent; may be nil
 }
 
 func (past) unpacks() {}

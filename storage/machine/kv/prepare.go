@@ -136,7 +136,8 @@ func (a applier) vote(parts []*command.KVPart) *command.KVResult {
 }
 
 func (a applier) lock(c *command.KVPrepare) {
-	a.tx.Set(preparedKey(c.Id), encode(&command.KVPrepare{Id: c.Id, Parts: c.Parts, Claims: a.claimValues(c.Id)}))
+	stored := &command.KVPrepare{Id: c.Id, Parts: c.Parts, Claims: a.claimValues(c.Id), ClockMs: a.nowMs}
+	a.tx.Set(preparedKey(c.Id), encode(stored))
 	for _, p := range c.Parts {
 		for _, key := range TxnKeys(p.Txn) {
 			a.tx.Set(lockKey(p.Txn.Table, key), c.Id)
@@ -188,6 +189,8 @@ func (a applier) finishAll(outcomes []*command.KVOutcome) *command.KVResult {
 // finish also applies to a frozen range and to a table in the trash. The part of a dropped table is gone with it.
 func (a applier) finish(c *command.KVPrepare, o *command.KVOutcome) {
 	a.seesTrash, a.revision = true, o.Revision
+	a.tx.expiredMs = c.ClockMs // it must find the rows that its vote has found; nobody has seen them since
+	defer func() { a.tx.expiredMs = a.nowMs }()
 	before := loadState(a.tx).Revision
 	a.unlock(c)
 	for _, p := range c.Parts {

@@ -21,6 +21,10 @@ type Entry struct {
 
 // Row reads a row or directory; nil if there is none. A directory that exists only by the rows below it has no owner and no times.
 func Row(r Rows, table uint64, key []byte) *command.KVRow {
+	return unlessExpired(r, rowOrExpired(r, table, key))
+}
+
+func rowOrExpired(r Rows, table uint64, key []byte) *command.KVRow {
 	if stored, ok := r.Get(rowKey(table, key)); ok {
 		row := decodeRow(stored)
 		row.Size = uint64(len(row.Value))
@@ -59,7 +63,9 @@ func children(r Rows, prefix, start []byte, out []Entry, limit int) (_ []Entry, 
 		}
 		e := Entry{Key: name, Row: impliedDir()}
 		if len(rest) == 0 {
-			e.Row = decodeRow(v)
+			if e.Row = decodeRow(v); expired(r, e.Row) {
+				continue
+			}
 			e.Row.Size, e.Row.Value = uint64(len(e.Row.Value)), nil
 		}
 		if out = append(out, e); e.Row.Dir || len(out) == limit {
@@ -110,6 +116,9 @@ func scanRecords(r Rows, table uint64, s ScanSpec) iter.Seq[Entry] {
 		}
 		for k, v := range r.Scan(span) {
 			row := decodeRow(v)
+			if expired(r, row) {
+				continue
+			}
 			row.Value = bytes.Clone(row.Value)
 			if !yield(Entry{Key: pathOf(k), Row: row}) {
 				return

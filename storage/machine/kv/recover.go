@@ -18,7 +18,7 @@ import (
 // group. Later revisions, moves and intents are above floor. It returns the tables of which a range is now served by a
 // group that may have any part of its rows.
 func Recover(tx storage.Tx, self dc.GroupID, all []storage.GroupState, floor uint64) (incomplete []uint64) {
-	a := applier{tx: &unpackingTx{tx, unpacked{stored: tx}}, version: Version, seesTrash: true}
+	a := applier{tx: &unpackingTx{Tx: tx, unpacked: unpacked{stored: tx}}, version: Version, seesTrash: true}
 	state := loadState(tx)
 	state.Revision = max(state.Revision+1, floor)
 	state.Moves, state.Intents = max(state.Moves, floor), max(state.Intents, floor)

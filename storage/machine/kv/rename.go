@@ -3,6 +3,7 @@ package kv
 import (
 	"bytes"
 	"cmp"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -76,16 +77,29 @@ func (s *stage) renameDir(c *command.KVRename) error {
 	if err := s.freeForDir(c); err != nil {
 		return err
 	}
-	rows, err := subtree(s.tx, s.id, c.From, dc.MaxCommandBytes)
+	rows, err := s.rowsToMove(c.From, dc.MaxCommandBytes)
 	if err != nil {
 		return err
 	}
+	var left [][]byte // the new keys of expired rows, of which only the directories move
 	for _, e := range rows {
 		to := append(bytes.Clone(c.To), e.Key[len(c.From):]...)
+		if expired(s.tx, e.Row) {
+			s.nextRevision()
+			s.set(e.Key, nil)
+			left = append(left, to)
+			continue
+		}
 		s.moveAway(e.Key, to)
 		if err := s.setMoved(to, e.Row); err != nil {
 			return err
 		}
+	}
+	for _, to := range left {
+		if err := CheckKey("kv.rename", to); err != nil {
+			return err
+		}
+		s.keepParent(to)
 	}
 	s.keepParent(c.From)
 	return nil
@@ -108,10 +122,17 @@ func (s *stage) freeForDir(c *command.KVRename) error {
 		return dc.Errorf(dc.Exists, op, shorten(c.To), "")
 	case old != nil && !old.Dir:
 		return dc.Errorf(dc.NotDir, op, shorten(c.To), "it is a row, and %s a directory", shorten(c.From))
-	case s.below(c.To):
-		return dc.Errorf(dc.NotEmpty, op, shorten(c.To), "there are columns below it")
 	}
-	return nil
+	return s.emptyDir(op, c.To)
+}
+
+// rowsToMove is subtree. It waits for the sweep if the limits may be exceeded only because of expired rows.
+func (s *stage) rowsToMove(key []byte, limitBytes int) ([]Entry, error) {
+	rows, err := subtree(s.tx, s.id, key, limitBytes)
+	if err != nil && slices.ContainsFunc(rows, func(e Entry) bool { return expired(s.tx, e.Row) }) {
+		return nil, awaitSweep("kv.rename", key)
+	}
+	return rows, err
 }
 
 // subtree reads a row, or a directory's mark and all that is below it, up to the limits of a rename.
@@ -119,7 +140,7 @@ func subtree(r Rows, table uint64, dir []byte, limitBytes int) ([]Entry, error) 
 	var out []Entry
 	for k, v := range r.Scan(under(rowKey(table, dir))) {
 		if limitBytes -= len(k) + len(v); len(out) == dc.MaxKVMove || limitBytes < 0 {
-			return nil, dc.Errorf(dc.TooLarge, "kv.rename", shorten(dir), "one rename moves at most %d rows (MaxKVMove) of %d MiB in all (MaxCommandBytes); copy and remove it",
+			return out, dc.Errorf(dc.TooLarge, "kv.rename", shorten(dir), "one rename moves at most %d rows (MaxKVMove) of %d MiB in all (MaxCommandBytes); copy and remove it",
 				dc.MaxKVMove, dc.MaxCommandBytes/dc.MiB)
 		}
 		out = append(out, Entry{Key: pathOf(k), Row: decodeRow(bytes.Clone(v))})

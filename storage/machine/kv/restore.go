@@ -13,7 +13,7 @@ func Restore(e *edit.Editor, floor uint64) {
 	e.Do(func(tx storage.Tx) {
 		state := loadState(tx)
 		floor = max(state.Revision+1, floor)
-		state.Revision = floor
+		state.Revision, state.ClockMs = floor, 0
 		tx.Set(stateKey, encode(state))
 	})
 	rowkinds.KV.Clear(e)

@@ -86,7 +86,7 @@ func rebuildIndexes(g edit.Group, table uint64) {
 	}
 	begun := false
 	g.Repeat(func(tx storage.Tx) bool {
-		a := applier{tx: &unpackingTx{tx, unpacked{stored: tx}}, version: Version, seesTrash: true}
+		a := applier{tx: &unpackingTx{Tx: tx, unpacked: unpacked{stored: tx}}, version: Version, seesTrash: true}
 		s, err := a.stage("", table)
 		if err != nil || len(s.Record.Indexes) == 0 {
 			return false

@@ -137,11 +137,14 @@ func told(tx storage.Tx, c *command.KVTold) (*command.KVResult, error) {
 	return &command.KVResult{}, nil
 }
 
-func advance(tx storage.Tx, c *command.KVAdvance) (*command.KVResult, error) {
-	state := loadState(tx)
-	if state.Revision < c.Revision {
-		state.Revision = c.Revision
-		tx.Set(stateKey, encode(state))
+func (a applier) advance(c *command.KVAdvance) *command.KVResult {
+	if c.Table != 0 {
+		a.markTime(c.Table)
 	}
-	return &command.KVResult{Revision: state.Revision}, nil
+	state := loadState(a.tx)
+	if state.Revision < c.Revision || state.ClockMs < a.nowMs {
+		state.Revision, state.ClockMs = max(state.Revision, c.Revision), a.nowMs
+		a.tx.Set(stateKey, encode(state))
+	}
+	return &command.KVResult{Revision: state.Revision}
 }

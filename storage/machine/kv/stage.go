@@ -24,23 +24,24 @@ type stage struct {
 	applier
 	entryBytes int // the work on indexes, which ends a batch: entries for arrays, and old values to parse
 
-	state     *command.KVState
-	changed   bool // a revision is taken for the staged rows
-	written   bool // rows were: the table's time moves
-	amended   bool // the table's record, or the group's, has changed otherwise
-	rebound   bool // bounds have
-	packing   bool // staged rows that are small, and in blank, go into packs
-	undoBytes int
-	rows      stagedRows
-	lastKey   []byte    // that was read or staged: a row is looked at before it is written
-	lastRow   stagedRow // of that key
-	expiries  []expiry
-	parents   map[string]int // how many staged rows are below a key
-	blank     storage.Span   // in which the shard is known to have no row
-	touched   [][]byte
-	scratch   []byte
-	keys      []byte          // room for stored keys
-	spare     []command.KVRow // and for rows
+	state      *command.KVState
+	changed    bool // a revision is taken for the staged rows
+	written    bool // rows were: the table's time moves
+	amended    bool // the table's record, or the group's, has changed otherwise
+	rebound    bool // bounds have
+	packing    bool // staged rows that are small, and in blank, go into packs
+	metExpired bool // row has left one out
+	undoBytes  int
+	rows       stagedRows
+	lastKey    []byte    // that was read or staged: a row is looked at before it is written
+	lastRow    stagedRow // of that key
+	expiries   []expiry
+	parents    map[string]int // how many staged rows are below a key
+	blank      storage.Span   // in which the shard is known to have no row
+	touched    [][]byte
+	scratch    []byte
+	keys       []byte          // room for stored keys
+	spare      []command.KVRow // and for rows
 
 	movedTo map[string][]byte // where a rename has moved rows, by their old stored keys; only for history
 
@@ -69,8 +70,18 @@ func (s *stage) amend(g *Range) {
 	}
 }
 
-// row reads a row or directory mark as the command has left it so far; nil if there is none.
+// row reads a row or directory mark as the command has left it so far; nil if there is none, or it has expired.
 func (s *stage) row(key []byte) *command.KVRow {
+	r := s.record(key)
+	if expired(s.tx, r) {
+		s.metExpired = true
+		return nil
+	}
+	return r
+}
+
+// record is row, and also returns one that has expired.
+func (s *stage) record(key []byte) *command.KVRow {
 	if len(key) > dc.MaxKeyBytes { // there is none, and a shard must not be asked for one
 		return nil
 	}
@@ -125,7 +136,10 @@ func (a applier) revisionAfter(state *command.KVState) uint64 {
 
 // set stages a row (nil: its removal) under a valid key, and keeps the table's totals.
 func (s *stage) set(key []byte, r *command.KVRow) {
-	old := s.row(key)
+	if s.metExpired && r != nil {
+		s.removeExpiredParents(key)
+	}
+	old := s.record(key)
 	s.lastRow.row = r
 	s.reindex(key, old.GetExpiresMs(), r.GetExpiresMs())
 	if s.Record.HistoryMs > 0 || s.Record.Versions > 1 {
@@ -183,6 +197,7 @@ func (s *stage) flush() {
 	}
 	s.tx.Set(tableKey(s.id), encode(s.Record))
 	if s.written || s.version > 1 {
+		s.state.ClockMs = max(s.state.ClockMs, s.nowMs)
 		s.tx.Set(stateKey, encode(s.state))
 	}
 }
@@ -238,7 +253,8 @@ func (s *stage) touch(key []byte) {
 	}
 }
 
-// below tells whether there are rows below a key that this command leaves there.
+// below tells whether there are rows below a key that this command leaves there. Expired ones count, because a
+// directory outlasts its rows.
 func (s *stage) below(key []byte) bool {
 	if s.Record.Flat {
 		return false
@@ -297,6 +313,14 @@ func (s *stage) place(op string, key []byte) (*command.KVRow, error) {
 // write stages a value for key on top of old. One that replaces the old value lives as long as the table says; a part of it that changes leaves its
 // row's end as it is.
 func (s *stage) write(key, value []byte, old *command.KVRow, replaces bool, owner *command.KVOwner) *command.KVRow {
+	if replaces || old == nil {
+		return s.writeUntil(key, value, old, s.end(s.Record.TtlMs), owner)
+	}
+	return s.writeUntil(key, value, old, old.ExpiresMs, owner)
+}
+
+// writeUntil is write for a row that expires at endMs, or never if that is 0.
+func (s *stage) writeUntil(key, value []byte, old *command.KVRow, endMs int64, owner *command.KVOwner) *command.KVRow {
 	if len(s.spare) == 0 {
 		s.spare = make([]command.KVRow, 1)
 	}
@@ -308,9 +332,7 @@ func (s *stage) write(key, value []byte, old *command.KVRow, replaces bool, owne
 	} else {
 		r.Created, r.Mode, r.Uid, r.Gid = r.Revision, owner.GetMode(), owner.GetUid(), owner.GetGid()
 	}
-	if r.ExpiresMs = old.GetExpiresMs(); replaces || old == nil {
-		r.ExpiresMs = s.end(s.Record.TtlMs)
-	}
+	r.ExpiresMs = endMs
 	s.set(key, r)
 	return r
 }

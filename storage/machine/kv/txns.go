@@ -65,7 +65,8 @@ func (s *stage) measuredTxn(x *command.KVTxn) (res *command.KVResult, writtenByt
 func ReadTxns(rd storage.Reader, c *command.KVTxns) (res *command.KVResult, err error) {
 	storage.Changes(rd, 0, func(tx storage.Tx) {
 		var s *stage
-		a := applier{tx: &unpackingTx{tx, unpacked{stored: rd}}, version: Version, anyRanges: true}
+		rows := &unpackingTx{tx, unpacked{stored: rd}, loadState(rd).ClockMs}
+		a := applier{tx: rows, version: Version, anyRanges: true}
 		if s, err = a.stage("kv.txn", c.Table); err != nil {
 			return
 		}

@@ -93,8 +93,8 @@ func (s *stage) checkUnique(op string, rows *stagedRows) error {
 		if err := s.checkOverfull(op, r); err != nil {
 			return err
 		}
-		before := s.uniqueValues(r.old)
-		for _, value := range s.uniqueValues(r.row) {
+		before := s.uniqueValues(unlessExpired(s.tx, r.old))
+		for _, value := range s.uniqueValues(unlessExpired(s.tx, r.row)) {
 			// A value that stays counts as new if another part of the transaction relies on its being given up.
 			gains := !hasValue(before, value) || len(s.scope.rewritten) > 0
 			if otherGains, twice := gained[string(value)]; twice && (gains || otherGains) {

@@ -44,7 +44,10 @@ func (t *Table) holders(value []byte, clockMs int64) iter.Seq[holder] {
 	return func(yield func(holder) bool) {
 		for _, stored := range entriesIn(t.r, keysUnder(value)) {
 			key := pathOf(stored)
-			if t.RangeAt(t.Route(key)).Readable() && !yield(holder{stored, nil, t.mayLose(key, value)}) {
+			if !t.RangeAt(t.Route(key)).Readable() || t.hasExpired(key) {
+				continue
+			}
+			if !yield(holder{stored, nil, t.mayLose(key, value)}) {
 				return
 			}
 		}
@@ -63,6 +66,25 @@ func (t *Table) holders(value []byte, clockMs int64) iter.Seq[holder] {
 			}
 		}
 	}
+}
+
+// hasExpired tells whether a row has given up its values for good. A prepared transaction can still renew one that
+// was present for it, and a rename can take one to a group whose clock is behind.
+func (t *Table) hasExpired(key []byte) bool {
+	rows, ok := t.r.(Rows)
+	if !ok {
+		rows = Live(t.r)
+	}
+	row := storedRow(rows, t.id, key)
+	if !expired(rows, row) {
+		return false
+	}
+	if t.notLocked("", key) == nil {
+		return t.notLent("", key) == nil
+	}
+	c := &command.KVPrepare{}
+	load(t.r, preparedKey(LockedBy(t.r, t.id, key)), c)
+	return row.ExpiresMs <= c.ClockMs
 }
 
 // mayLose tells whether an unfinished rename or transaction may take a value from a row. A lock alone does not count,

@@ -162,7 +162,8 @@ func (m *merger) nextPack() (ok bool) {
 // An unpackingTx reads as [Unpacked] does, and takes a row out of its pack when it is written or removed.
 type unpackingTx struct {
 	storage.Tx
-	unpacked unpacked
+	unpacked  unpacked
+	expiredMs int64 // rows that expire up to this time are absent
 }
 
 func (*unpackingTx) unpacks()                                        {}

@@ -32,7 +32,7 @@ func (s *stage) keepVersion(stored []byte, r *command.KVRow) {
 		return
 	}
 	all, keep := keptVersions(s.tx, stored), 0
-	if r != nil && !r.Dir && s.Record.Versions > 1 {
+	if r != nil && !r.Dir && s.Record.Versions > 1 && !expired(s.tx, decodeRow(before)) {
 		all, keep = append(all, s.state.Revision), int(s.Record.Versions)-1
 		s.store(versionKey(stored, s.state.Revision), before)
 	}
@@ -53,7 +53,10 @@ func (s *stage) keepVersion(stored []byte, r *command.KVRow) {
 
 // VersionAt gives what a row was at a revision that its table's history does not reach, if that value is kept; a directory is as it is now. Else nil.
 func VersionAt(r Rows, table uint64, key []byte, at uint64) *command.KVRow {
-	row, stored := Row(r, table, key), rowKey(table, key)
+	row, stored := rowOrExpired(r, table, key), rowKey(table, key)
+	if expired(r, row) {
+		return nil
+	}
 	for _, replaced := range keptVersions(r, stored) {
 		if replaced > at {
 			v, _ := r.Get(versionKey(stored, replaced))
@@ -84,8 +87,11 @@ func Versions(r Rows, table uint64, key []byte) (revisions []uint64) {
 		}
 	}
 	now, _ := r.Get(stored)
-	note(now)
-	if t.Versions > 1 {
+	gone := expired(r, decodeRow(now))
+	if !gone {
+		note(now)
+	}
+	if t.Versions > 1 && !gone {
 		for _, replaced := range keptVersions(r, stored) {
 			v, _ := r.Get(versionKey(stored, replaced))
 			note(v)

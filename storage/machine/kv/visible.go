@@ -40,7 +40,7 @@ func NewViewer(op string, now Rows, table uint64, c *command.KVCaller) *Viewer {
 
 // last returns the record of a key as it is or, if it was removed, as history has it last.
 func (v *Viewer) last(key []byte) *command.KVRow {
-	if r := Row(v.now, v.table, key); r != nil {
+	if r := rowOrExpired(v.now, v.table, key); r != nil {
 		return r
 	}
 	stored := rowKey(v.table, key)
@@ -183,7 +183,7 @@ func (v *Viewer) Visible(changes []Change, prefix []byte) (visible []Change) {
 			revision, want = c.Revision-1, 0
 		}
 		if then == nil || revision != at {
-			then, later, at = v.guard(past{v.now, revision}), v.since(revision), revision
+			then, later, at = v.guard(past{now: v.now, revision: revision}), v.since(revision), revision
 		}
 		denied := cmp.Or(then.reach(c.Key, named), then.require(c.Key, c.Row, want), v.checkToday(c.Key, named, want))
 		if denied == nil && later.check(c.Key, named, want) == nil {
