@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -59,8 +60,8 @@ func kvDump() *Command {
 		Noun: "kv", Verb: "dump", Args: "TABLE FILE", Short: "write all keys and values to a file, as JSON lines",
 		Long: "The dump is written to FILE.part and renamed to FILE when it is complete. If the table keeps " +
 			"history, the dump shows the table at one revision, and running the command again resumes an " +
-			"interrupted dump.\n" +
-			"With plain tools: read /dc/kv/TABLE/.dc/scan with at= and after=",
+			"interrupted dump. A row with a time to live has the field \"expires\", which kv load keeps.\n" +
+			"With plain tools: read /dc/kv/TABLE/.dc/scan with expires, at= and after=",
 		Example: "dcctl kv dump users users.jsonl",
 		Run: func(ctx context.Context, env *Env, _ any, args []string) error {
 			if len(args) != 2 {
@@ -75,12 +76,16 @@ func kvDump() *Command {
 type dumpMark struct {
 	ID, Revision, Oldest uint64
 	Created, History     string
+	Expires              bool // its rows have their times of expiry
 }
 
 func runKVDump(env *Env, table, file string) error {
 	stat, err := env.inTree(filepath.Join("kv", table, ".dc/stat"))
 	var now dumpMark
 	if err = cmp.Or(err, readStatus(stat, &now)); err != nil {
+		return err
+	}
+	if now.Expires, err = scansExpiry(env, table); err != nil {
 		return err
 	}
 	// The directory may be another user's, who could put links at these two names.
@@ -96,6 +101,9 @@ func runKVDump(env *Env, table, file string) error {
 	if err != nil {
 		return err
 	}
+	if now.Expires {
+		request += " expires"
+	}
 	rows, err := env.openInTable(table, "scan", request)
 	if err != nil {
 		return err
@@ -105,6 +113,20 @@ func runKVDump(env *Env, table, file string) error {
 		return err
 	}
 	return cmp.Or(os.Remove(file+".at"), os.Rename(part.Name(), file))
+}
+
+// scansExpiry tells whether scans have the times at which rows expire, and warns if not.
+func scansExpiry(env *Env, table string) (bool, error) {
+	rows, err := env.openInTable(table, "scan", "expires from=a to=a")
+	if err == nil {
+		defer rows.Close()
+		_, err = io.Copy(io.Discard, onlyReader{rows})
+	}
+	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EOPNOTSUPP) { // the first is the answer of 0.15
+		fmt.Fprintln(env.Stderr, "dcctl: the dump has no times to live, because the upgrade to 0.16 is not finalized")
+		return false, nil
+	}
+	return err == nil, err
 }
 
 func writeDumpMark(name string, text []byte) error {
@@ -122,6 +144,7 @@ func resumeDump(env *Env, table string, part *os.File, markFile string, now dump
 	text, _ := os.ReadFile(markFile)
 	info, err := part.Stat()
 	same := err == nil && info.Size() > 0 && json.Unmarshal(text, &was) == nil && was.ID == now.ID && was.Created == now.Created
+	same = same && was.Expires == now.Expires
 	if !same || was.History == "none" || now.History == "none" || was.Revision < now.Oldest {
 		if err := cmp.Or(part.Truncate(0), part.Sync()); err != nil {
 			return "", err

@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/lazyregexp"
@@ -44,7 +45,8 @@ func kvLoad() *Command {
 		Short: "load rows in bulk from JSON lines, TSV, CSV or binary frames",
 		Long: "Reads FILE, or standard input, and prints the number of rows loaded. Each line is " +
 			"{\"key\":..,\"value\":..} or KEY<TAB>VALUE, in UTF-8 or UTF-16, and ends in LF or CRLF. " +
-			"The input may be compressed with gzip.\n" +
+			"The input may be compressed with gzip. A JSON row with the field \"expires\" expires at that time, " +
+			"and is left out if that has passed.\n" +
 			"The input is read as CSV if a flag says so, if FILE ends in .csv, or if it has commas or " +
 			"semicolons and no line in the other formats. By default the key is the first column. With " +
 			"--header, the value is a JSON object of all columns. Without it, the value is the second column " +
@@ -201,7 +203,9 @@ func (o *loadOptions) send(env *Env, table string, rows io.Reader, rejected *[]s
 	}
 	defer f.Close()
 	if o.format != "binary" {
-		rows = wholeLines(rows)
+		expired := &expiredRows{now: time.Now()}
+		defer expired.warn(env)
+		rows = io.TeeReader(wholeLines(rows), expired)
 	}
 	failed := env.pour(f, rows)
 	if pe, ok := errors.AsType[*os.PathError](failed); failed != nil && (!ok || pe.Op != "write") {
@@ -223,4 +227,34 @@ func (o *loadOptions) send(env *Env, table string, rows io.Reader, rejected *[]s
 		return exitError(exitLinesLeftOut)
 	}
 	return err
+}
+
+// expiredRows counts the rows of a dump that have expired since it was made. It serves only a warning, and so may miss
+// one that is split between two writes.
+type expiredRows struct {
+	now   time.Time
+	count int
+}
+
+func (e *expiredRows) Write(text []byte) (int, error) {
+	field := []byte(`,"expires":"`)
+	if !bytes.Contains(text, field) {
+		return len(text), nil
+	}
+	for line := range bytes.Lines(text) {
+		_, rest, _ := bytes.Cut(line, field)
+		value, _, _ := bytes.Cut(rest, []byte(`"`))
+		at, err := time.Parse(time.RFC3339, string(value))
+		if err == nil && bytes.HasPrefix(line, []byte(`{"key`)) && at.Before(e.now) {
+			e.count++
+		}
+	}
+	return len(text), nil
+}
+
+func (e *expiredRows) warn(env *Env) {
+	if e.count > 0 {
+		fmt.Fprintf(env.Stderr, "dcctl: %d of the rows have expired, and were left out; "+
+			"to load them too, filter the input with jq -c 'del(.expires)'\n", e.count)
+	}
 }

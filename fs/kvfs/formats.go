@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 	"unicode/utf8"
 
 	"missingos/srv/client"
@@ -23,7 +24,23 @@ var formats = map[string]func(b []byte, p client.KVPair, keysOnly bool) []byte{
 
 func appendJSON(b []byte, p client.KVPair, keysOnly bool) []byte {
 	b = append(appendMembers(append(b, '{'), p, keysOnly), `,"version":`...)
-	return append(strconv.AppendUint(b, uint64(p.Revision), 10), "}\n"...)
+	if b = strconv.AppendUint(b, uint64(p.Revision), 10); !p.Expires.IsZero() {
+		b = append(appendExpiry(append(b, `,"expires":"`...), p.Expires), '"')
+	}
+	return append(b, "}\n"...)
+}
+
+func appendExpiry(b []byte, at time.Time) []byte {
+	return at.UTC().AppendFormat(b, "2006-01-02T15:04:05.000Z")
+}
+
+func parseExpiry(text string) (time.Time, error) {
+	at, err := time.Parse(time.RFC3339, text)
+	if err != nil || at.Unix() < 0 {
+		return at, dc.Errorf(dc.Invalid, "", "",
+			"expires: expected a time such as 2030-01-02T15:04:05Z, not %.40q", text)
+	}
+	return at, nil
 }
 
 func appendMembers(b []byte, p client.KVPair, keysOnly bool) []byte {
@@ -110,6 +127,7 @@ type jsonRow struct {
 	Key64   *[]byte `json:"key64"`
 	Value   *string `json:"value"`
 	Value64 *[]byte `json:"value64"`
+	Expires *string `json:"expires"`
 
 	// Scans and watches print these. A loaded row gets a new version.
 	Version  uint64  `json:"version"`
@@ -132,8 +150,11 @@ func parseJSONRow(line []byte) (client.KVPair, error) {
 	if len(key) == 0 {
 		return client.KVPair{}, dc.Errorf(dc.Invalid, "", "", `"key" is empty`)
 	}
-	value, err := textOrBase64("value", r.Value, r.Value64)
-	return client.KVPair{Key: string(key), Value: value}, err
+	p := client.KVPair{Key: string(key)}
+	if p.Value, err = textOrBase64("value", r.Value, r.Value64); err == nil && r.Expires != nil {
+		p.Expires, err = parseExpiry(*r.Expires)
+	}
+	return p, err
 }
 
 // notJSONLines explains a line that starts a JSON array, or an object that goes on in the next line.

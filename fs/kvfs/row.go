@@ -17,6 +17,7 @@ const (
 	xattrVersion = "user.dc.version"
 	xattrAt      = "user.dc.at"
 	xattrTTL     = "user.dc.ttl"
+	xattrExpires = "user.dc.expires"
 )
 
 // A row is a file of a table.
@@ -106,24 +107,39 @@ func (f *row) Getxattr(ctx context.Context, name string) ([]byte, error) {
 		revisions, err := f.store.Versions(ctx, f.table, f.path)
 		return []byte(strings.Trim(fmt.Sprint(revisions), "[]")), err
 	}
-	if name != xattrVersion && name != xattrTTL {
+	if name != xattrVersion && name != xattrTTL && name != xattrExpires {
 		return nil, dc.NoAttr
 	}
 	r, err := f.store.Stat(ctx, f.table, f.path)
 	if err != nil {
 		return nil, err
 	}
-	if name == xattrTTL {
-		if r.Expires.IsZero() {
-			return nil, dc.NoAttr
-		}
+	switch {
+	case name != xattrVersion && r.Expires.IsZero():
+		return nil, dc.NoAttr
+	case name == xattrExpires:
+		return appendExpiry(nil, r.Expires), nil
+	case name == xattrTTL:
 		return []byte(max(time.Millisecond, time.Until(r.Expires).Truncate(time.Millisecond)).String()), nil
 	}
 	return strconv.AppendUint(nil, uint64(r.Revision), 10), nil
 }
 
-// Listxattr lists nothing: cp -a, mv and rsync -X would try to set on the copy what only the store sets.
-func (f *row) Listxattr(context.Context) ([]string, error) { return nil, nil }
+// Listxattr lists only what cp -a, mv and rsync -X are to set on a copy. It goes by the look-up or fstat before it,
+// because ls -l asks it of every row.
+func (f *row) Listxattr(context.Context) ([]string, error) {
+	if r := f.sight.last.Load(); r == nil || r.Expires.IsZero() {
+		return nil, nil
+	}
+	return []string{xattrExpires}, nil
+}
+
+// An expirySetter is a Store that takes the time at which a row expires.
+type expirySetter interface {
+	SetExpiry(ctx context.Context, t client.Descriptor, key string, at time.Time) error
+}
+
+var _ expirySetter = (*client.KV)(nil)
 
 func (f *row) Setxattr(ctx context.Context, name string, value []byte, _ uint32) error {
 	if name == xattrTTL {
@@ -133,12 +149,22 @@ func (f *row) Setxattr(ctx context.Context, name string, value []byte, _ uint32)
 		}
 		return f.store.SetTTL(synth.ByPath(ctx), f.table, f.path, ttl)
 	}
+	if s, ok := f.store.(expirySetter); ok && name == xattrExpires {
+		at, err := parseExpiry(strings.TrimSpace(string(value)))
+		if err != nil {
+			return dc.Wrap(err, "kv.ttl", f.table.Name+"/"+f.path)
+		}
+		return s.SetExpiry(synth.ByPath(ctx), f.table, f.path, at)
+	}
 	return noXattr(f.table.Name+"/"+f.path, name)
 }
 
 func (f *row) Removexattr(ctx context.Context, name string) error {
 	if name == xattrTTL {
 		return f.store.SetTTL(synth.ByPath(ctx), f.table, f.path, 0)
+	}
+	if name == xattrExpires { // rsync -X removes it from every copy in a table with a ttl, and fails on an error
+		return nil
 	}
 	return noXattr(f.table.Name+"/"+f.path, name)
 }

@@ -19,6 +19,7 @@ const scanUsage = `# Write a request, then read rows from the same descriptor: e
 # index=NAME: in the order of an index, with value=VALUE, or with from=VALUE to=VALUE after-value=VALUE
 # skip-denied: skip rows that you may not read, instead of failing
 # format=tsv-exact: as tsv, which leaves out a value's last newline, but with it
+# expires: in JSON, add the time at which a row expires, which a load keeps
 `
 
 type scanRequest struct {
@@ -41,6 +42,8 @@ func parseScan(request []byte) (scanRequest, error) {
 		return r, dc.Wrap(err, "kv.scan", "")
 	case r.resume && r.format != "json":
 		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "resume can only be used with format=json")
+	case r.Expires && r.format != "json":
+		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "expires can only be used with format=json")
 	case len(r.keys) > 0 && r.KVScan != (client.KVScan{KeysOnly: r.KeysOnly}):
 		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "key= can only be combined with keys-only and format=")
 	case r.Index != "" && r.At != 0:
@@ -94,6 +97,7 @@ func (r *scanRequest) options(resume bool) []strict.Option {
 		afterValue,
 		strict.Flag("resume", &r.resume),
 		strict.Flag("keys-only", &r.KeysOnly),
+		strict.Flag("expires", &r.Expires),
 		strict.Flag("reverse", &r.Reverse),
 		strict.Flag("skip-denied", &r.SkipDenied),
 		strict.Choice("format", &r.format, "json", "tsv", "binary", "tsv-exact"),

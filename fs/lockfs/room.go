@@ -237,7 +237,7 @@ func (d *dir) Removexattr(_ context.Context, name string) error {
 
 // noXattr refuses to change attributes: those of the store are what it says they are.
 func noXattr(path, name string) error {
-	if strings.HasPrefix(name, "user.dc.") {
+	if strings.HasPrefix(name, "user.dc.") && name != "user.dc.expires" { // a copy of a row of a table brings that
 		return dc.Errorf(dc.Denied, "lock.setxattr", path, "%s is read-only: it is set by the store", name)
 	}
 	return dc.Errorf(dc.Unsupported, "lock.setxattr", path, "files of /dc/lock cannot store custom extended attributes")

@@ -81,6 +81,8 @@ type KVPair struct {
 	Deleted  bool        // of a change
 
 	Indexed jsonfield.Value // in a scan with an index: the value by which the row was found
+	// Expires is when the row expires, in a scan that asks for it and in a load. Zero: never, or as the table says.
+	Expires time.Time
 }
 
 // KVCondition is one condition of a transaction; all that is set must hold.
@@ -399,12 +401,34 @@ func (k *KV) SetTTL(ctx context.Context, t Descriptor, key string, ttl time.Dura
 	return err
 }
 
+// SetExpiry is SetTTL with the time at which the row expires. If that has passed, the row is gone.
+func (k *KV) SetExpiry(ctx context.Context, t Descriptor, key string, at time.Time) error {
+	send := func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
+		r := &dcpb.KVSetAttrRequest{Header: h, Table: t.ID, Key: []byte(key), TablePerm: pathPerm(ctx, t.Perm())}
+		r.TtlMs = new(max(1, at.Sub(k.c.cfg.Now()).Milliseconds()))
+		if k.c.cfg.Formats.Check(dc.Format016) == nil {
+			r.ExpiresMs = expiresMs(at)
+		}
+		return c.SetAttr(ctx, r)
+	}
+	_, err := k.change(ctx, t, key, send)
+	return err
+}
+
+// expiresMs returns a time of expiry as requests have it, where 0 would be none.
+func expiresMs(at time.Time) int64 { return max(1, at.UnixMilli()) }
+
 // Load puts many rows; together they must fit into one command (dc.MaxBatchBytes is a good size). The rows of one group are loaded at once or not at all.
 // With an error, left has the places in rows of those that were not, or of which it is unknown, in order.
 func (k *KV) Load(ctx context.Context, t Descriptor, rows []KVPair) (left []int, err error) {
 	left = make([]int, len(rows))
 	for i := range left {
 		left[i] = i
+	}
+	if slices.ContainsFunc(rows, func(p KVPair) bool { return !p.Expires.IsZero() }) {
+		if err := k.c.cfg.Formats.Check(dc.Format016); err != nil {
+			return left, dc.Wrap(err, "kv.load: a row with a time of expiry", t.Name)
+		}
 	}
 	err = k.routed(ctx, t, func(l *kvLayout) error {
 		byGroup := map[dc.GroupID][]int{}
@@ -427,7 +451,10 @@ func (k *KV) Load(ctx context.Context, t Descriptor, rows []KVPair) (left []int,
 
 func (k *KV) load(ctx context.Context, t Descriptor, g dc.GroupID, r *dcpb.KVLoadRequest) error {
 	_, err := kvCall(ctx, k.c.Mutate, g, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-		return c.Load(ctx, &dcpb.KVLoadRequest{Header: h, Table: r.Table, Rows: r.Rows, Pairs: r.Pairs, TablePerm: tablePerm(ctx, t)})
+		return c.Load(ctx, &dcpb.KVLoadRequest{
+			Header: h, Table: r.Table, Rows: r.Rows, Pairs: r.Pairs, ExpiresMs: r.ExpiresMs,
+			TablePerm: tablePerm(ctx, t),
+		})
 	})
 	return err
 }
@@ -435,6 +462,15 @@ func (k *KV) load(ctx context.Context, t Descriptor, g dc.GroupID, r *dcpb.KVLoa
 // loadOf gives the request for some of the rows, in the form that all nodes know.
 func (l *kvLayout) loadOf(t Descriptor, rows []KVPair, which []int) *dcpb.KVLoadRequest {
 	r, size := &dcpb.KVLoadRequest{Table: t.ID}, 0
+	for n, i := range which {
+		if rows[i].Expires.IsZero() {
+			continue
+		}
+		if r.ExpiresMs == nil {
+			r.ExpiresMs = make([]int64, len(which))
+		}
+		r.ExpiresMs[n] = expiresMs(rows[i].Expires)
+	}
 	if !l.pairs {
 		for _, i := range which {
 			r.Rows = append(r.Rows, &dcpb.KVPair{Key: []byte(rows[i].Key), Value: rows[i].Value})

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -108,6 +109,7 @@ type KVScan struct {
 	Limit             uint64
 	KeysOnly, Reverse bool
 	SkipDenied        bool // leaving out rows that the caller may not read is no error
+	Expires           bool // rows have KVPair.Expires; dc.Unsupported until the upgrade to 0.16 is finalized
 
 	// Index selects present rows by a JSON index, and leaves out without an error those that the caller may not read.
 	// From and To are then texts of values (jsonfield.Bounds), and rows come in the order of values and then keys.
@@ -138,6 +140,11 @@ type KVScanProgress struct {
 //
 // Rows that the caller may not read are left out, and the scan then ends with dc.Denied, after all the others.
 func (k *KV) Scan(ctx context.Context, t Descriptor, s KVScan, fn func(KVPair) error) error {
+	if s.Expires {
+		if err := k.c.cfg.Formats.Check(dc.Format016); err != nil {
+			return dc.Wrap(err, "kv.scan: expires", t.Name)
+		}
+	}
 	if s.lookup == nil && s.Index+s.Value != "" {
 		return k.lookUp(ctx, t, s, fn)
 	}
@@ -282,7 +289,9 @@ func (k *KV) scan(
 				*s.Progress = KVScanProgress{s.At, s.denied}
 			}
 			row := KVPair{Key: s.After, Value: p.Value, Revision: dc.Revision(p.Revision)}
-			row.Indexed = jsonfield.Value(p.Indexed)
+			if row.Indexed = jsonfield.Value(p.Indexed); p.ExpiresMs != 0 {
+				row.Expires = time.UnixMilli(p.ExpiresMs)
+			}
 			if err := fn(row); err != nil || s.Limit == 1 {
 				return nil, callerError(err)
 			}
@@ -335,7 +344,7 @@ func (k *KV) feed(ctx context.Context, t Descriptor, share kvShare, s KVScan, f 
 		stream, err := dcpb.NewKVClient(cc).Scan(ctx, &dcpb.KVScanRequest{
 			Header: h, Table: t.ID, From: []byte(s.From), To: []byte(s.To), After: []byte(s.After), Prefix: []byte(s.Prefix), Match: s.Match,
 			At: uint64(s.At), Limit: s.Limit, KeysOnly: s.KeysOnly, Reverse: s.Reverse, Spans: share.spans, TablePerm: tablePerm(ctx, t),
-			Lookup: s.lookup,
+			Lookup: s.lookup, Expires: s.Expires,
 		})
 		for begun := false; err == nil; begun = true {
 			var page *dcpb.KVScanReply
