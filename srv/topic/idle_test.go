@@ -22,10 +22,10 @@ func TestOnlyGroupsInUseHaveADispatcher(t *testing.T) {
 		w.equal(len(w.drain()), 1)
 		for i := range 20 { // each change of the topic wakes the dispatcher of g
 			name := fmt.Sprint("reply", i)
-			w.ok(w.CreateGroup(t.Context(), w.d, name))
-			_, err := w.Consumer(w.d, name).Take(t.Context(), 1)
+			w.ok(w.CreateGroup(w.t.Context(), w.d, name))
+			_, err := w.Consumer(w.d, name).Take(w.t.Context(), 1)
 			w.ok(err)
-			w.ok(w.DropGroup(t.Context(), w.d, name))
+			w.ok(w.DropGroup(w.t.Context(), w.d, name))
 			if n := dispatchers(w); n > 1 {
 				w.t.Fatalf("one group has %d dispatchers", n)
 			}
