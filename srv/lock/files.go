@@ -23,6 +23,11 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.LockStatRequest) (*dcpb.Lock
 		return nil, err
 	}
 	s.replacements.EndAll(r.Ends)
+	if !r.Stale && r.At == 0 {
+		if err := s.awaitOverdue(ctx, r.Header, func() leaseUse { return leaseUseOfFiles(r.Path) }); err != nil {
+			return nil, err
+		}
+	}
 	asked := time.Now()
 	key, since := replace.Key{Name: r.Path}, s.replacements.Now()
 	if r.Wait {
@@ -63,6 +68,9 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.LockStatRequest) (*dcpb.Lock
 func (s *Service) Stats(ctx context.Context, r *dcpb.LockStatsRequest) (*dcpb.LockStatsReply, error) {
 	const op = "lock.stat"
 	s.replacements.EndAll(r.Ends)
+	if err := s.awaitOverdue(ctx, r.Header, func() leaseUse { return leaseUseOfFiles(r.Paths...) }); err != nil {
+		return nil, err
+	}
 	asked := time.Now()
 	out, since := &dcpb.LockStatsReply{}, s.replacements.Now()
 	return out, s.viewFor(ctx, op, r, func(rd storage.Reader) error {
@@ -120,6 +128,11 @@ func (s *Service) List(ctx context.Context, r *dcpb.LockListRequest) (*dcpb.Lock
 	limit := int(r.Limit)
 	if limit <= 0 || limit > dc.MaxScanPage {
 		limit = dc.MaxScanPage
+	}
+	if !r.Stale && r.At == 0 {
+		if err := s.awaitOverdue(ctx, r.Header, func() leaseUse { return leaseUseOfDir(r.Path) }); err != nil {
+			return nil, err
+		}
 	}
 	out := &dcpb.LockListReply{}
 	return out, s.look(ctx, op, r.Header, r.At, r.Stale, func(rd storage.Reader) error {

@@ -139,6 +139,9 @@ func (s *Service) LeaseTimeToLive(ctx context.Context, r *dcpb.LockLeaseRequest)
 
 // LeaseList returns the ids of all leases.
 func (s *Service) LeaseList(ctx context.Context, r *dcpb.LockLeaseRequest) (*dcpb.LockLeaseReply, error) {
+	if err := s.awaitOverdue(ctx, r.Header, func() leaseUse { return leaseUse{all: true} }); err != nil {
+		return nil, err
+	}
 	list := func(_ *term, _ dc.Principal, rd storage.Reader, out *dcpb.LockLeaseReply) error {
 		for l := range lock.Leases(rd) {
 			out.Ids = append(out.Ids, l.Id)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"missingos/srv/dc"
@@ -21,10 +22,12 @@ import (
 type keyLeases struct {
 	woken chan struct{}
 
-	mu       sync.Mutex
-	started  bool                    // the term has its epoch, and all leases are loaded
-	bySerial map[uint64]*leaseExpiry // without those whose expiry is proposed, which are never renewed again
-	queue    expiryQueue
+	mu         sync.Mutex
+	started    bool                    // the term has its epoch, and all leases are loaded
+	bySerial   map[uint64]*leaseExpiry // without those whose expiry is proposed, which are never renewed again
+	queue      expiryQueue
+	ending     map[int64]*leaseExpiry // by id, those whose expiry is proposed
+	restsUntil time.Time              // zero unless rest is waiting for a deadline
 }
 
 type leaseExpiry struct {
@@ -33,10 +36,16 @@ type leaseExpiry struct {
 	ttl      time.Duration
 	deadline time.Time
 	index    int // in the queue
+
+	awaited bool                     // a request waits for its end, so it is first in the queue and never renewed again
+	ended   chan struct{}            // closed when it is gone, or the term is over
+	paths   atomic.Pointer[[]string] // of its keys, once it is overdue
 }
 
 func newKeyLeases() *keyLeases {
-	return &keyLeases{woken: make(chan struct{}, 1), bySerial: map[uint64]*leaseExpiry{}}
+	return &keyLeases{
+		woken: make(chan struct{}, 1), bySerial: map[uint64]*leaseExpiry{}, ending: map[int64]*leaseExpiry{},
+	}
 }
 
 // observe reports whether an applied event is about a lease.
@@ -49,6 +58,7 @@ func (k *keyLeases) observe(ev any) bool {
 		defer k.mu.Unlock()
 		if e := k.bySerial[ev.Serial]; e != nil {
 			k.removeLocked(e)
+			close(e.ended)
 		}
 	default:
 		return false
@@ -64,6 +74,7 @@ func (k *keyLeases) add(l *command.KeyLease, extra time.Duration) {
 	}
 	ttl := time.Duration(l.TtlSeconds) * time.Second
 	e := &leaseExpiry{id: l.Id, serial: l.Serial, ttl: ttl, deadline: time.Now().Add(ttl + extra)}
+	e.ended = make(chan struct{})
 	k.bySerial[l.Serial] = e
 	if heap.Push(&k.queue, e); e.index == 0 {
 		chans.Wake(k.woken)
@@ -80,7 +91,7 @@ func (k *keyLeases) renew(serial uint64) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	e := k.bySerial[serial]
-	if e == nil || !k.started {
+	if e == nil || !k.started || k.hurryLocked(e) {
 		return false
 	}
 	e.deadline = time.Now().Add(e.ttl)
@@ -94,7 +105,7 @@ func (k *keyLeases) left(serial uint64) (_ time.Duration, known bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	e := k.bySerial[serial]
-	if e == nil {
+	if e == nil || k.hurryLocked(e) {
 		return 0, false
 	}
 	return min(max(time.Until(e.deadline), 0), e.ttl), true
@@ -112,12 +123,26 @@ func (k *keyLeases) due() (*leaseExpiry, time.Time) {
 		return nil, e.deadline
 	}
 	k.removeLocked(e)
+	k.ending[e.id] = e
 	return e, time.Time{}
+}
+
+// finish follows the expiry of a lease that due has returned.
+func (k *keyLeases) finish(e *leaseExpiry) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.ending[e.id] == e {
+		delete(k.ending, e.id)
+	}
+	close(e.ended)
 }
 
 // rest waits until next, for a closer deadline, or for the end of the term. A leader that wakes much too late was
 // stopped and could not hear keep-alives, so it gives every lease its full time again.
 func (k *keyLeases) rest(ctx context.Context, next time.Time) {
+	k.mu.Lock()
+	k.restsUntil = next
+	k.mu.Unlock()
 	var fire <-chan time.Time
 	if !next.IsZero() {
 		timer := time.NewTimer(time.Until(next))
@@ -129,16 +154,24 @@ func (k *keyLeases) rest(ctx context.Context, next time.Time) {
 	case <-k.woken:
 	case <-ctx.Done():
 	}
-	if next.IsZero() || time.Since(next) <= paused {
-		return
-	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
+	wasPaused := k.wasPausedLocked()
+	if k.restsUntil = (time.Time{}); !wasPaused {
+		return
+	}
 	now := time.Now()
 	for _, e := range k.queue {
-		e.deadline = now.Add(e.ttl)
+		if !e.awaited {
+			e.deadline = now.Add(e.ttl)
+			e.paths.Store(nil)
+		}
 	}
 	heap.Init(&k.queue)
+}
+
+func (k *keyLeases) wasPausedLocked() bool {
+	return !k.restsUntil.IsZero() && time.Since(k.restsUntil) > paused
 }
 
 // expireLeases runs from the take-over to the end of the term.
@@ -152,7 +185,7 @@ func (t *term) expireLeases(ctx context.Context, epoch uint64) {
 	defer running.Wait()
 	slots := make(chan struct{}, atOnce)
 	for ctx.Err() == nil {
-		slots <- struct{}{} // first, so that a lease can be renewed until its expiry is really proposed
+		slots <- struct{}{} // first, so that the lease that a request waits for can still be the next
 		e, next := t.keyLeases.due()
 		if e == nil {
 			<-slots
@@ -161,6 +194,7 @@ func (t *term) expireLeases(ctx context.Context, epoch uint64) {
 		}
 		running.Go(func() {
 			t.expireLease(ctx, &command.KeyLeaseRevoke{Id: e.id, Serial: e.serial, Epoch: epoch})
+			t.keyLeases.finish(e)
 			<-slots
 		})
 	}

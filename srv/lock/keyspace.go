@@ -53,6 +53,9 @@ func (s *Service) Keys(ctx context.Context, r *dcpb.LockKeysRequest) (*dcpb.Lock
 		}
 		return call.Check()
 	})
+	if err := t.awaitOverdue(ctx, func() leaseUse { return leaseUseOfCalls(c) }); err != nil {
+		return nil, err
+	}
 	reply := &dcpb.LockKeysReply{}
 	if r.ReadOnly {
 		reply.Outcomes, err = s.readKeys(ctx, t, c)

@@ -195,7 +195,7 @@ func (s *Service) KeepAlive(ctx context.Context, r *dcpb.LockKeepAliveRequest) (
 	}
 	if se.Serial > l.serial {
 		l.serial, l.ttl = se.Serial, ttlOf(se)
-		chans.Wake(t.woken) // the deadline may come closer
+		chans.Wake(t.closer) // the deadline may come closer
 	}
 	l.deadline = time.Now().Add(l.ttl)
 	return &dcpb.LockKeepAliveReply{TtlMs: uint32(l.ttl.Milliseconds())}, nil

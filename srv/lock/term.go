@@ -64,6 +64,7 @@ type term struct {
 	aged    time.Time        // when the oldest history will be too old; zero: never, or not known
 	waiters map[waiter]chan struct{}
 	woken   chan struct{} // holds one token when there is news for run
+	closer  chan struct{} // likewise for expireSessions, when a deadline may have come closer
 }
 
 // A lease is how long a session may still be silent.
@@ -72,9 +73,7 @@ type lease struct {
 	serial   uint64 // of the session's record that ttl is from
 	node     uint64
 	deadline time.Time
-	ending   bool         // its end is proposed: never renewed again in this term
-	id       dc.RequestID // of that proposal, the same for its retries
-	retry    time.Time    // not before
+	ending   bool // its end is proposed: never renewed again in this term
 }
 
 // A waiter is an Await under way.
@@ -88,7 +87,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t := &term{
 		replica: r, lean: s.lean, over: ctx.Done(), leases: map[uint64]*lease{}, reap: map[uint64]bool{}, due: map[string]int64{},
 		waiters: map[waiter]chan struct{}{}, woken: make(chan struct{}, 1), crowded: true,
-		keyLeases: newKeyLeases(),
+		keyLeases: newKeyLeases(), closer: make(chan struct{}, 1),
 		reportWork: func(what string, err error) {
 			unattended.Locks.ReportOn(ctx, s.log, unattended.Subject{Group: r.Group()}, what, err)
 		},
@@ -111,6 +110,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	}
 	s.log.Info("leads the lock group", "group", r.Group().String(), "sessions", t.sessions())
 	running.Go(func() { t.expireLeases(ctx, t.epoch) })
+	running.Go(func() { t.expireSessions(ctx, t.epoch) })
 	t.run(ctx)
 }
 
@@ -175,6 +175,7 @@ func (t *term) observe(ev any) {
 	switch ev := ev.(type) {
 	case lock.Opened:
 		t.openLocked(ev.Session, 0)
+		chans.Wake(t.closer)
 	case lock.Ended:
 		delete(t.leases, ev.Session)
 		if ev.More {
@@ -214,7 +215,7 @@ func (t *term) signalLocked(w waiter) {
 	}
 }
 
-// run does the housekeeping until the term is over. With no sessions it sleeps.
+// run does the housekeeping until the term is over. With nothing to do it sleeps.
 func (t *term) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		work, next := t.work()
@@ -232,12 +233,12 @@ func (t *term) run(ctx context.Context) {
 			_ = g.Wait() // nothing fails: what is not done comes up again
 			continue
 		}
-		t.rest(ctx, next)
+		rest(ctx, next, t.woken)
 	}
 }
 
 // rest waits until next, for news, or for the end of the term.
-func (t *term) rest(ctx context.Context, next time.Time) {
+func rest(ctx context.Context, next time.Time, news <-chan struct{}) {
 	var fire <-chan time.Time
 	if !next.IsZero() {
 		timer := time.NewTimer(max(time.Until(next), 0))
@@ -246,22 +247,8 @@ func (t *term) rest(ctx context.Context, next time.Time) {
 	}
 	select {
 	case <-fire:
-		if time.Since(next) > paused {
-			t.renewAll()
-		}
-	case <-t.woken:
+	case <-news:
 	case <-ctx.Done():
-	}
-}
-
-// renewAll gives every session a full TTL again, except those whose end may be on its way.
-func (t *term) renewAll() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, l := range t.leases {
-		if !l.ending {
-			l.deadline = time.Now().Add(l.ttl)
-		}
 	}
 }
 
@@ -275,18 +262,6 @@ func (t *term) work() (work []func(context.Context), next time.Time) {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for id, l := range t.leases {
-		switch at := maxTime(l.deadline, l.retry); {
-		case at.After(now):
-			soonest(at)
-		default:
-			if !l.ending {
-				l.ending, l.id = true, t.replica.NewID()
-			}
-			l.retry = now.Add(retryAfter)
-			work = append(work, t.expire(id, l.id))
-		}
-	}
 	for id := range t.reap {
 		work = append(work, t.reapOne(id))
 	}
@@ -307,23 +282,6 @@ func (t *term) work() (work []func(context.Context), next time.Time) {
 		work = append(work, t.trim)
 	}
 	return work, next
-}
-
-func maxTime(a, b time.Time) time.Time {
-	if a.Before(b) {
-		return b
-	}
-	return a
-}
-
-// expire ends a session that was silent for too long. If the outcome stays unknown it is tried again under the same id;
-// the lease goes when the end is applied (observe).
-func (t *term) expire(id uint64, req dc.RequestID) func(context.Context) {
-	epoch := t.epoch
-	return func(ctx context.Context) {
-		_, err := t.do(ctx, req, &command.LockEndSession{Session: id, Lost: true, Epoch: epoch})
-		t.reportWork("end expired sessions", err)
-	}
 }
 
 func (t *term) reapOne(id uint64) func(context.Context) {
