@@ -89,6 +89,9 @@ func (t *term) tick(ctx context.Context) (time.Duration, error) {
 		t.wakesAt(dueMs)
 		return min(max(wait, tickEvery), time.Hour), nil // the wall clock may be set meanwhile
 	}
+	if err := t.releaseOverdue(ctx, -t.until(dueMs)); err != nil {
+		return 0, err
+	}
 	_, err = t.decide(ctx, &command.TopicCommand{Op: &command.TopicCommand_Tick{}})
 	return 0, err
 }

@@ -36,6 +36,7 @@ type term struct {
 	dirs    *shortlease.Dirs
 	ends    shortlease.Table // of partitions, by topic
 	quotas  sharedquota.Meter
+	overdue overdueMessages // only tick uses it
 
 	starting starting
 

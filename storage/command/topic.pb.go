@@ -52,6 +52,7 @@ type TopicCommand struct {
 	//	*TopicCommand_Coordinate
 	//	*TopicCommand_SaveMembers
 	//	*TopicCommand_ExpireGroup
+	//	*TopicCommand_Release
 	Op              isTopicCommand_Op `protobuf_oneof:"op"`
 	Quotas          []*TopicQuota     `protobuf:"bytes,71,rep,name=quotas,proto3" json:"quotas,omitempty"`                                           // of a publish; set by the leader
 	Sequence        *TopicSequence    `protobuf:"bytes,40,opt,name=sequence,proto3" json:"sequence,omitempty"`                                       // of a publish; format 0.13
@@ -298,6 +299,15 @@ func (x *TopicCommand) GetExpireGroup() string {
 	return ""
 }
 
+func (x *TopicCommand) GetRelease() *TopicRelease {
+	if x != nil {
+		if x, ok := x.Op.(*TopicCommand_Release); ok {
+			return x.Release
+		}
+	}
+	return nil
+}
+
 func (x *TopicCommand) GetQuotas() []*TopicQuota {
 	if x != nil {
 		return x.Quotas
@@ -403,6 +413,10 @@ type TopicCommand_ExpireGroup struct {
 	ExpireGroup string `protobuf:"bytes,53,opt,name=expire_group,json=expireGroup,proto3,oneof"` // drop_group, if the group's expires_ms has passed
 }
 
+type TopicCommand_Release struct {
+	Release *TopicRelease `protobuf:"bytes,160,opt,name=release,proto3,oneof"` // format 0.16
+}
+
 func (*TopicCommand_Publish) isTopicCommand_Op() {}
 
 func (*TopicCommand_Set) isTopicCommand_Op() {}
@@ -443,6 +457,53 @@ func (*TopicCommand_SaveMembers) isTopicCommand_Op() {}
 
 func (*TopicCommand_ExpireGroup) isTopicCommand_Op() {}
 
+func (*TopicCommand_Release) isTopicCommand_Op() {}
+
+// TopicRelease fires timers of delayed messages that are due, ahead of other timers. It may fire only the first ones.
+type TopicRelease struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Timers        [][]byte               `protobuf:"bytes,1,rep,name=timers,proto3" json:"timers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicRelease) Reset() {
+	*x = TopicRelease{}
+	mi := &file_topic_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicRelease) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicRelease) ProtoMessage() {}
+
+func (x *TopicRelease) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicRelease.ProtoReflect.Descriptor instead.
+func (*TopicRelease) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *TopicRelease) GetTimers() [][]byte {
+	if x != nil {
+		return x.Timers
+	}
+	return nil
+}
+
 // TopicSequence places a publish to one partition in the stream of a Kafka producer.
 type TopicSequence struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -456,7 +517,7 @@ type TopicSequence struct {
 
 func (x *TopicSequence) Reset() {
 	*x = TopicSequence{}
-	mi := &file_topic_proto_msgTypes[1]
+	mi := &file_topic_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -468,7 +529,7 @@ func (x *TopicSequence) String() string {
 func (*TopicSequence) ProtoMessage() {}
 
 func (x *TopicSequence) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[1]
+	mi := &file_topic_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -481,7 +542,7 @@ func (x *TopicSequence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSequence.ProtoReflect.Descriptor instead.
 func (*TopicSequence) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{1}
+	return file_topic_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *TopicSequence) GetProducer() uint64 {
@@ -524,7 +585,7 @@ type TopicQuota struct {
 
 func (x *TopicQuota) Reset() {
 	*x = TopicQuota{}
-	mi := &file_topic_proto_msgTypes[2]
+	mi := &file_topic_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -536,7 +597,7 @@ func (x *TopicQuota) String() string {
 func (*TopicQuota) ProtoMessage() {}
 
 func (x *TopicQuota) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[2]
+	mi := &file_topic_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -549,7 +610,7 @@ func (x *TopicQuota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicQuota.ProtoReflect.Descriptor instead.
 func (*TopicQuota) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{2}
+	return file_topic_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *TopicQuota) GetTopic() uint64 {
@@ -586,7 +647,7 @@ type TopicResult struct {
 
 func (x *TopicResult) Reset() {
 	*x = TopicResult{}
-	mi := &file_topic_proto_msgTypes[3]
+	mi := &file_topic_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -598,7 +659,7 @@ func (x *TopicResult) String() string {
 func (*TopicResult) ProtoMessage() {}
 
 func (x *TopicResult) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[3]
+	mi := &file_topic_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -611,7 +672,7 @@ func (x *TopicResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicResult.ProtoReflect.Descriptor instead.
 func (*TopicResult) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{3}
+	return file_topic_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *TopicResult) GetCoordinatorEpoch() uint64 {
@@ -653,7 +714,7 @@ type TopicTicket struct {
 
 func (x *TopicTicket) Reset() {
 	*x = TopicTicket{}
-	mi := &file_topic_proto_msgTypes[4]
+	mi := &file_topic_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -665,7 +726,7 @@ func (x *TopicTicket) String() string {
 func (*TopicTicket) ProtoMessage() {}
 
 func (x *TopicTicket) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[4]
+	mi := &file_topic_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -678,7 +739,7 @@ func (x *TopicTicket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicTicket.ProtoReflect.Descriptor instead.
 func (*TopicTicket) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{4}
+	return file_topic_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *TopicTicket) GetGroup() uint64 {
@@ -706,7 +767,7 @@ type TopicPublish struct {
 
 func (x *TopicPublish) Reset() {
 	*x = TopicPublish{}
-	mi := &file_topic_proto_msgTypes[5]
+	mi := &file_topic_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -718,7 +779,7 @@ func (x *TopicPublish) String() string {
 func (*TopicPublish) ProtoMessage() {}
 
 func (x *TopicPublish) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[5]
+	mi := &file_topic_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -731,7 +792,7 @@ func (x *TopicPublish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicPublish.ProtoReflect.Descriptor instead.
 func (*TopicPublish) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{5}
+	return file_topic_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *TopicPublish) GetSettingsVersion() uint64 {
@@ -768,7 +829,7 @@ type TopicPart struct {
 
 func (x *TopicPart) Reset() {
 	*x = TopicPart{}
-	mi := &file_topic_proto_msgTypes[6]
+	mi := &file_topic_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -780,7 +841,7 @@ func (x *TopicPart) String() string {
 func (*TopicPart) ProtoMessage() {}
 
 func (x *TopicPart) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[6]
+	mi := &file_topic_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -793,7 +854,7 @@ func (x *TopicPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicPart.ProtoReflect.Descriptor instead.
 func (*TopicPart) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{6}
+	return file_topic_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *TopicPart) GetTopic() uint64 {
@@ -899,7 +960,7 @@ type TopicSettings struct {
 
 func (x *TopicSettings) Reset() {
 	*x = TopicSettings{}
-	mi := &file_topic_proto_msgTypes[7]
+	mi := &file_topic_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -911,7 +972,7 @@ func (x *TopicSettings) String() string {
 func (*TopicSettings) ProtoMessage() {}
 
 func (x *TopicSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[7]
+	mi := &file_topic_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -924,7 +985,7 @@ func (x *TopicSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSettings.ProtoReflect.Descriptor instead.
 func (*TopicSettings) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{7}
+	return file_topic_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *TopicSettings) GetVersion() uint64 {
@@ -1052,7 +1113,7 @@ type TopicState struct {
 
 func (x *TopicState) Reset() {
 	*x = TopicState{}
-	mi := &file_topic_proto_msgTypes[8]
+	mi := &file_topic_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1064,7 +1125,7 @@ func (x *TopicState) String() string {
 func (*TopicState) ProtoMessage() {}
 
 func (x *TopicState) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[8]
+	mi := &file_topic_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1077,7 +1138,7 @@ func (x *TopicState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicState.ProtoReflect.Descriptor instead.
 func (*TopicState) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{8}
+	return file_topic_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TopicState) GetSettings() *TopicSettings {
@@ -1119,7 +1180,7 @@ type TopicSet struct {
 
 func (x *TopicSet) Reset() {
 	*x = TopicSet{}
-	mi := &file_topic_proto_msgTypes[9]
+	mi := &file_topic_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1131,7 +1192,7 @@ func (x *TopicSet) String() string {
 func (*TopicSet) ProtoMessage() {}
 
 func (x *TopicSet) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[9]
+	mi := &file_topic_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1144,7 +1205,7 @@ func (x *TopicSet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSet.ProtoReflect.Descriptor instead.
 func (*TopicSet) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{9}
+	return file_topic_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TopicSet) GetSettings() *TopicSettings {
@@ -1170,7 +1231,7 @@ type TopicDrop struct {
 
 func (x *TopicDrop) Reset() {
 	*x = TopicDrop{}
-	mi := &file_topic_proto_msgTypes[10]
+	mi := &file_topic_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1182,7 +1243,7 @@ func (x *TopicDrop) String() string {
 func (*TopicDrop) ProtoMessage() {}
 
 func (x *TopicDrop) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[10]
+	mi := &file_topic_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1195,7 +1256,7 @@ func (x *TopicDrop) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDrop.ProtoReflect.Descriptor instead.
 func (*TopicDrop) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{10}
+	return file_topic_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TopicDrop) GetOnlyIfEmpty() bool {
@@ -1217,7 +1278,7 @@ type TopicPutGroup struct {
 
 func (x *TopicPutGroup) Reset() {
 	*x = TopicPutGroup{}
-	mi := &file_topic_proto_msgTypes[11]
+	mi := &file_topic_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1229,7 +1290,7 @@ func (x *TopicPutGroup) String() string {
 func (*TopicPutGroup) ProtoMessage() {}
 
 func (x *TopicPutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[11]
+	mi := &file_topic_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1242,7 +1303,7 @@ func (x *TopicPutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicPutGroup.ProtoReflect.Descriptor instead.
 func (*TopicPutGroup) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{11}
+	return file_topic_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *TopicPutGroup) GetName() string {
@@ -1289,7 +1350,7 @@ type TopicGroupSettings struct {
 
 func (x *TopicGroupSettings) Reset() {
 	*x = TopicGroupSettings{}
-	mi := &file_topic_proto_msgTypes[12]
+	mi := &file_topic_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1301,7 +1362,7 @@ func (x *TopicGroupSettings) String() string {
 func (*TopicGroupSettings) ProtoMessage() {}
 
 func (x *TopicGroupSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[12]
+	mi := &file_topic_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1314,7 +1375,7 @@ func (x *TopicGroupSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGroupSettings.ProtoReflect.Descriptor instead.
 func (*TopicGroupSettings) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{12}
+	return file_topic_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TopicGroupSettings) GetVisibilityMs() uint64 {
@@ -1412,7 +1473,7 @@ type TopicSeek struct {
 
 func (x *TopicSeek) Reset() {
 	*x = TopicSeek{}
-	mi := &file_topic_proto_msgTypes[13]
+	mi := &file_topic_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1424,7 +1485,7 @@ func (x *TopicSeek) String() string {
 func (*TopicSeek) ProtoMessage() {}
 
 func (x *TopicSeek) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[13]
+	mi := &file_topic_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1437,7 +1498,7 @@ func (x *TopicSeek) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSeek.ProtoReflect.Descriptor instead.
 func (*TopicSeek) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{13}
+	return file_topic_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TopicSeek) GetName() string {
@@ -1472,7 +1533,7 @@ type TopicGroup struct {
 
 func (x *TopicGroup) Reset() {
 	*x = TopicGroup{}
-	mi := &file_topic_proto_msgTypes[14]
+	mi := &file_topic_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1484,7 +1545,7 @@ func (x *TopicGroup) String() string {
 func (*TopicGroup) ProtoMessage() {}
 
 func (x *TopicGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[14]
+	mi := &file_topic_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1497,7 +1558,7 @@ func (x *TopicGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGroup.ProtoReflect.Descriptor instead.
 func (*TopicGroup) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{14}
+	return file_topic_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TopicGroup) GetId() uint64 {
@@ -1561,7 +1622,7 @@ type TopicSaveMembers struct {
 
 func (x *TopicSaveMembers) Reset() {
 	*x = TopicSaveMembers{}
-	mi := &file_topic_proto_msgTypes[15]
+	mi := &file_topic_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1573,7 +1634,7 @@ func (x *TopicSaveMembers) String() string {
 func (*TopicSaveMembers) ProtoMessage() {}
 
 func (x *TopicSaveMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[15]
+	mi := &file_topic_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1586,7 +1647,7 @@ func (x *TopicSaveMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSaveMembers.ProtoReflect.Descriptor instead.
 func (*TopicSaveMembers) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{15}
+	return file_topic_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TopicSaveMembers) GetEpoch() uint64 {
@@ -1639,7 +1700,7 @@ type KafkaMember struct {
 
 func (x *KafkaMember) Reset() {
 	*x = KafkaMember{}
-	mi := &file_topic_proto_msgTypes[16]
+	mi := &file_topic_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1651,7 +1712,7 @@ func (x *KafkaMember) String() string {
 func (*KafkaMember) ProtoMessage() {}
 
 func (x *KafkaMember) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[16]
+	mi := &file_topic_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1664,7 +1725,7 @@ func (x *KafkaMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KafkaMember.ProtoReflect.Descriptor instead.
 func (*KafkaMember) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{16}
+	return file_topic_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *KafkaMember) GetId() []byte {
@@ -1810,7 +1871,7 @@ type KafkaProtocol struct {
 
 func (x *KafkaProtocol) Reset() {
 	*x = KafkaProtocol{}
-	mi := &file_topic_proto_msgTypes[17]
+	mi := &file_topic_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1822,7 +1883,7 @@ func (x *KafkaProtocol) String() string {
 func (*KafkaProtocol) ProtoMessage() {}
 
 func (x *KafkaProtocol) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[17]
+	mi := &file_topic_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1835,7 +1896,7 @@ func (x *KafkaProtocol) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KafkaProtocol.ProtoReflect.Descriptor instead.
 func (*KafkaProtocol) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{17}
+	return file_topic_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *KafkaProtocol) GetName() []byte {
@@ -1863,7 +1924,7 @@ type TopicStamp struct {
 
 func (x *TopicStamp) Reset() {
 	*x = TopicStamp{}
-	mi := &file_topic_proto_msgTypes[18]
+	mi := &file_topic_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1875,7 +1936,7 @@ func (x *TopicStamp) String() string {
 func (*TopicStamp) ProtoMessage() {}
 
 func (x *TopicStamp) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[18]
+	mi := &file_topic_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1888,7 +1949,7 @@ func (x *TopicStamp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicStamp.ProtoReflect.Descriptor instead.
 func (*TopicStamp) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{18}
+	return file_topic_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *TopicStamp) GetEpoch() uint64 {
@@ -1922,7 +1983,7 @@ type TopicCommit struct {
 
 func (x *TopicCommit) Reset() {
 	*x = TopicCommit{}
-	mi := &file_topic_proto_msgTypes[19]
+	mi := &file_topic_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1934,7 +1995,7 @@ func (x *TopicCommit) String() string {
 func (*TopicCommit) ProtoMessage() {}
 
 func (x *TopicCommit) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[19]
+	mi := &file_topic_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1947,7 +2008,7 @@ func (x *TopicCommit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicCommit.ProtoReflect.Descriptor instead.
 func (*TopicCommit) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{19}
+	return file_topic_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TopicCommit) GetName() string {
@@ -2012,7 +2073,7 @@ type TopicOffset struct {
 
 func (x *TopicOffset) Reset() {
 	*x = TopicOffset{}
-	mi := &file_topic_proto_msgTypes[20]
+	mi := &file_topic_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2024,7 +2085,7 @@ func (x *TopicOffset) String() string {
 func (*TopicOffset) ProtoMessage() {}
 
 func (x *TopicOffset) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[20]
+	mi := &file_topic_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2037,7 +2098,7 @@ func (x *TopicOffset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicOffset.ProtoReflect.Descriptor instead.
 func (*TopicOffset) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{20}
+	return file_topic_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TopicOffset) GetPartition() uint32 {
@@ -2084,7 +2145,7 @@ type TopicProgress struct {
 
 func (x *TopicProgress) Reset() {
 	*x = TopicProgress{}
-	mi := &file_topic_proto_msgTypes[21]
+	mi := &file_topic_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2096,7 +2157,7 @@ func (x *TopicProgress) String() string {
 func (*TopicProgress) ProtoMessage() {}
 
 func (x *TopicProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[21]
+	mi := &file_topic_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2109,7 +2170,7 @@ func (x *TopicProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicProgress.ProtoReflect.Descriptor instead.
 func (*TopicProgress) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{21}
+	return file_topic_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TopicProgress) GetRound() uint64 {
@@ -2182,7 +2243,7 @@ type TopicCursor struct {
 
 func (x *TopicCursor) Reset() {
 	*x = TopicCursor{}
-	mi := &file_topic_proto_msgTypes[22]
+	mi := &file_topic_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2194,7 +2255,7 @@ func (x *TopicCursor) String() string {
 func (*TopicCursor) ProtoMessage() {}
 
 func (x *TopicCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[22]
+	mi := &file_topic_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2207,7 +2268,7 @@ func (x *TopicCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicCursor.ProtoReflect.Descriptor instead.
 func (*TopicCursor) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{22}
+	return file_topic_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *TopicCursor) GetPartition() uint32 {
@@ -2264,7 +2325,7 @@ type TopicBacklog struct {
 
 func (x *TopicBacklog) Reset() {
 	*x = TopicBacklog{}
-	mi := &file_topic_proto_msgTypes[23]
+	mi := &file_topic_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2276,7 +2337,7 @@ func (x *TopicBacklog) String() string {
 func (*TopicBacklog) ProtoMessage() {}
 
 func (x *TopicBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[23]
+	mi := &file_topic_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2289,7 +2350,7 @@ func (x *TopicBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicBacklog.ProtoReflect.Descriptor instead.
 func (*TopicBacklog) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{23}
+	return file_topic_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TopicBacklog) GetKey() uint64 {
@@ -2327,7 +2388,7 @@ type TopicDeal struct {
 
 func (x *TopicDeal) Reset() {
 	*x = TopicDeal{}
-	mi := &file_topic_proto_msgTypes[24]
+	mi := &file_topic_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2339,7 +2400,7 @@ func (x *TopicDeal) String() string {
 func (*TopicDeal) ProtoMessage() {}
 
 func (x *TopicDeal) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[24]
+	mi := &file_topic_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2352,7 +2413,7 @@ func (x *TopicDeal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDeal.ProtoReflect.Descriptor instead.
 func (*TopicDeal) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{24}
+	return file_topic_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *TopicDeal) GetName() string {
@@ -2405,7 +2466,7 @@ type TopicTrim struct {
 
 func (x *TopicTrim) Reset() {
 	*x = TopicTrim{}
-	mi := &file_topic_proto_msgTypes[25]
+	mi := &file_topic_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2417,7 +2478,7 @@ func (x *TopicTrim) String() string {
 func (*TopicTrim) ProtoMessage() {}
 
 func (x *TopicTrim) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[25]
+	mi := &file_topic_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2430,7 +2491,7 @@ func (x *TopicTrim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicTrim.ProtoReflect.Descriptor instead.
 func (*TopicTrim) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{25}
+	return file_topic_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *TopicTrim) GetPartition() uint32 {
@@ -2483,7 +2544,7 @@ type TopicCompact struct {
 
 func (x *TopicCompact) Reset() {
 	*x = TopicCompact{}
-	mi := &file_topic_proto_msgTypes[26]
+	mi := &file_topic_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2495,7 +2556,7 @@ func (x *TopicCompact) String() string {
 func (*TopicCompact) ProtoMessage() {}
 
 func (x *TopicCompact) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[26]
+	mi := &file_topic_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2508,7 +2569,7 @@ func (x *TopicCompact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicCompact.ProtoReflect.Descriptor instead.
 func (*TopicCompact) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{26}
+	return file_topic_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *TopicCompact) GetPartition() uint32 {
@@ -2565,7 +2626,7 @@ type TopicRecord struct {
 
 func (x *TopicRecord) Reset() {
 	*x = TopicRecord{}
-	mi := &file_topic_proto_msgTypes[27]
+	mi := &file_topic_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2577,7 +2638,7 @@ func (x *TopicRecord) String() string {
 func (*TopicRecord) ProtoMessage() {}
 
 func (x *TopicRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[27]
+	mi := &file_topic_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2590,7 +2651,7 @@ func (x *TopicRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicRecord.ProtoReflect.Descriptor instead.
 func (*TopicRecord) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{27}
+	return file_topic_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *TopicRecord) GetOffset() uint64 {
@@ -2625,7 +2686,7 @@ type TopicDeliver struct {
 
 func (x *TopicDeliver) Reset() {
 	*x = TopicDeliver{}
-	mi := &file_topic_proto_msgTypes[28]
+	mi := &file_topic_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2637,7 +2698,7 @@ func (x *TopicDeliver) String() string {
 func (*TopicDeliver) ProtoMessage() {}
 
 func (x *TopicDeliver) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[28]
+	mi := &file_topic_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2650,7 +2711,7 @@ func (x *TopicDeliver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDeliver.ProtoReflect.Descriptor instead.
 func (*TopicDeliver) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{28}
+	return file_topic_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *TopicDeliver) GetFirst() *TopicTicket {
@@ -2682,7 +2743,7 @@ type TopicGarbage struct {
 
 func (x *TopicGarbage) Reset() {
 	*x = TopicGarbage{}
-	mi := &file_topic_proto_msgTypes[29]
+	mi := &file_topic_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2694,7 +2755,7 @@ func (x *TopicGarbage) String() string {
 func (*TopicGarbage) ProtoMessage() {}
 
 func (x *TopicGarbage) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[29]
+	mi := &file_topic_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2707,7 +2768,7 @@ func (x *TopicGarbage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGarbage.ProtoReflect.Descriptor instead.
 func (*TopicGarbage) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{29}
+	return file_topic_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *TopicGarbage) GetStart() []byte {
@@ -2756,7 +2817,7 @@ var File_topic_proto protoreflect.FileDescriptor
 
 const file_topic_proto_rawDesc = "" +
 	"\n" +
-	"\vtopic.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\xaf\t\n" +
+	"\vtopic.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\xe9\t\n" +
 	"\fTopicCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x14\n" +
 	"\x05group\x18\r \x01(\x04R\x05group\x12\x14\n" +
@@ -2785,11 +2846,14 @@ const file_topic_proto_rawDesc = "" +
 	"coordinate\x183 \x01(\bH\x00R\n" +
 	"coordinate\x12D\n" +
 	"\fsave_members\x184 \x01(\v2\x1f.dc.command.v1.TopicSaveMembersH\x00R\vsaveMembers\x12#\n" +
-	"\fexpire_group\x185 \x01(\tH\x00R\vexpireGroup\x121\n" +
+	"\fexpire_group\x185 \x01(\tH\x00R\vexpireGroup\x128\n" +
+	"\arelease\x18\xa0\x01 \x01(\v2\x1b.dc.command.v1.TopicReleaseH\x00R\arelease\x121\n" +
 	"\x06quotas\x18G \x03(\v2\x19.dc.command.v1.TopicQuotaR\x06quotas\x128\n" +
 	"\bsequence\x18( \x01(\v2\x1c.dc.command.v1.TopicSequenceR\bsequence\x12)\n" +
 	"\x10index_timestamps\x18) \x01(\bR\x0findexTimestampsB\x04\n" +
-	"\x02opJ\x04\b\x02\x10\r\"i\n" +
+	"\x02opJ\x04\b\x02\x10\r\"&\n" +
+	"\fTopicRelease\x12\x16\n" +
+	"\x06timers\x18\x01 \x03(\fR\x06timers\"i\n" +
 	"\rTopicSequence\x12\x1a\n" +
 	"\bproducer\x18\x01 \x01(\x04R\bproducer\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x14\n" +
@@ -3031,88 +3095,90 @@ func file_topic_proto_rawDescGZIP() []byte {
 	return file_topic_proto_rawDescData
 }
 
-var file_topic_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_topic_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_topic_proto_goTypes = []any{
 	(*TopicCommand)(nil),       // 0: dc.command.v1.TopicCommand
-	(*TopicSequence)(nil),      // 1: dc.command.v1.TopicSequence
-	(*TopicQuota)(nil),         // 2: dc.command.v1.TopicQuota
-	(*TopicResult)(nil),        // 3: dc.command.v1.TopicResult
-	(*TopicTicket)(nil),        // 4: dc.command.v1.TopicTicket
-	(*TopicPublish)(nil),       // 5: dc.command.v1.TopicPublish
-	(*TopicPart)(nil),          // 6: dc.command.v1.TopicPart
-	(*TopicSettings)(nil),      // 7: dc.command.v1.TopicSettings
-	(*TopicState)(nil),         // 8: dc.command.v1.TopicState
-	(*TopicSet)(nil),           // 9: dc.command.v1.TopicSet
-	(*TopicDrop)(nil),          // 10: dc.command.v1.TopicDrop
-	(*TopicPutGroup)(nil),      // 11: dc.command.v1.TopicPutGroup
-	(*TopicGroupSettings)(nil), // 12: dc.command.v1.TopicGroupSettings
-	(*TopicSeek)(nil),          // 13: dc.command.v1.TopicSeek
-	(*TopicGroup)(nil),         // 14: dc.command.v1.TopicGroup
-	(*TopicSaveMembers)(nil),   // 15: dc.command.v1.TopicSaveMembers
-	(*KafkaMember)(nil),        // 16: dc.command.v1.KafkaMember
-	(*KafkaProtocol)(nil),      // 17: dc.command.v1.KafkaProtocol
-	(*TopicStamp)(nil),         // 18: dc.command.v1.TopicStamp
-	(*TopicCommit)(nil),        // 19: dc.command.v1.TopicCommit
-	(*TopicOffset)(nil),        // 20: dc.command.v1.TopicOffset
-	(*TopicProgress)(nil),      // 21: dc.command.v1.TopicProgress
-	(*TopicCursor)(nil),        // 22: dc.command.v1.TopicCursor
-	(*TopicBacklog)(nil),       // 23: dc.command.v1.TopicBacklog
-	(*TopicDeal)(nil),          // 24: dc.command.v1.TopicDeal
-	(*TopicTrim)(nil),          // 25: dc.command.v1.TopicTrim
-	(*TopicCompact)(nil),       // 26: dc.command.v1.TopicCompact
-	(*TopicRecord)(nil),        // 27: dc.command.v1.TopicRecord
-	(*TopicDeliver)(nil),       // 28: dc.command.v1.TopicDeliver
-	(*TopicGarbage)(nil),       // 29: dc.command.v1.TopicGarbage
-	(*EndTrash)(nil),           // 30: dc.command.v1.EndTrash
-	(*SetSafeguards)(nil),      // 31: dc.command.v1.SetSafeguards
-	(*Safeguards)(nil),         // 32: dc.command.v1.Safeguards
+	(*TopicRelease)(nil),       // 1: dc.command.v1.TopicRelease
+	(*TopicSequence)(nil),      // 2: dc.command.v1.TopicSequence
+	(*TopicQuota)(nil),         // 3: dc.command.v1.TopicQuota
+	(*TopicResult)(nil),        // 4: dc.command.v1.TopicResult
+	(*TopicTicket)(nil),        // 5: dc.command.v1.TopicTicket
+	(*TopicPublish)(nil),       // 6: dc.command.v1.TopicPublish
+	(*TopicPart)(nil),          // 7: dc.command.v1.TopicPart
+	(*TopicSettings)(nil),      // 8: dc.command.v1.TopicSettings
+	(*TopicState)(nil),         // 9: dc.command.v1.TopicState
+	(*TopicSet)(nil),           // 10: dc.command.v1.TopicSet
+	(*TopicDrop)(nil),          // 11: dc.command.v1.TopicDrop
+	(*TopicPutGroup)(nil),      // 12: dc.command.v1.TopicPutGroup
+	(*TopicGroupSettings)(nil), // 13: dc.command.v1.TopicGroupSettings
+	(*TopicSeek)(nil),          // 14: dc.command.v1.TopicSeek
+	(*TopicGroup)(nil),         // 15: dc.command.v1.TopicGroup
+	(*TopicSaveMembers)(nil),   // 16: dc.command.v1.TopicSaveMembers
+	(*KafkaMember)(nil),        // 17: dc.command.v1.KafkaMember
+	(*KafkaProtocol)(nil),      // 18: dc.command.v1.KafkaProtocol
+	(*TopicStamp)(nil),         // 19: dc.command.v1.TopicStamp
+	(*TopicCommit)(nil),        // 20: dc.command.v1.TopicCommit
+	(*TopicOffset)(nil),        // 21: dc.command.v1.TopicOffset
+	(*TopicProgress)(nil),      // 22: dc.command.v1.TopicProgress
+	(*TopicCursor)(nil),        // 23: dc.command.v1.TopicCursor
+	(*TopicBacklog)(nil),       // 24: dc.command.v1.TopicBacklog
+	(*TopicDeal)(nil),          // 25: dc.command.v1.TopicDeal
+	(*TopicTrim)(nil),          // 26: dc.command.v1.TopicTrim
+	(*TopicCompact)(nil),       // 27: dc.command.v1.TopicCompact
+	(*TopicRecord)(nil),        // 28: dc.command.v1.TopicRecord
+	(*TopicDeliver)(nil),       // 29: dc.command.v1.TopicDeliver
+	(*TopicGarbage)(nil),       // 30: dc.command.v1.TopicGarbage
+	(*EndTrash)(nil),           // 31: dc.command.v1.EndTrash
+	(*SetSafeguards)(nil),      // 32: dc.command.v1.SetSafeguards
+	(*Safeguards)(nil),         // 33: dc.command.v1.Safeguards
 }
 var file_topic_proto_depIdxs = []int32{
-	5,  // 0: dc.command.v1.TopicCommand.publish:type_name -> dc.command.v1.TopicPublish
-	9,  // 1: dc.command.v1.TopicCommand.set:type_name -> dc.command.v1.TopicSet
-	10, // 2: dc.command.v1.TopicCommand.drop:type_name -> dc.command.v1.TopicDrop
-	11, // 3: dc.command.v1.TopicCommand.put_group:type_name -> dc.command.v1.TopicPutGroup
-	13, // 4: dc.command.v1.TopicCommand.seek:type_name -> dc.command.v1.TopicSeek
-	24, // 5: dc.command.v1.TopicCommand.deal:type_name -> dc.command.v1.TopicDeal
-	25, // 6: dc.command.v1.TopicCommand.trim:type_name -> dc.command.v1.TopicTrim
-	26, // 7: dc.command.v1.TopicCommand.compact:type_name -> dc.command.v1.TopicCompact
-	28, // 8: dc.command.v1.TopicCommand.deliver:type_name -> dc.command.v1.TopicDeliver
-	4,  // 9: dc.command.v1.TopicCommand.delivered:type_name -> dc.command.v1.TopicTicket
-	30, // 10: dc.command.v1.TopicCommand.end_trash:type_name -> dc.command.v1.EndTrash
-	31, // 11: dc.command.v1.TopicCommand.safeguards:type_name -> dc.command.v1.SetSafeguards
-	19, // 12: dc.command.v1.TopicCommand.commit:type_name -> dc.command.v1.TopicCommit
-	15, // 13: dc.command.v1.TopicCommand.save_members:type_name -> dc.command.v1.TopicSaveMembers
-	2,  // 14: dc.command.v1.TopicCommand.quotas:type_name -> dc.command.v1.TopicQuota
-	1,  // 15: dc.command.v1.TopicCommand.sequence:type_name -> dc.command.v1.TopicSequence
-	4,  // 16: dc.command.v1.TopicResult.tickets:type_name -> dc.command.v1.TopicTicket
-	6,  // 17: dc.command.v1.TopicPublish.parts:type_name -> dc.command.v1.TopicPart
-	32, // 18: dc.command.v1.TopicSettings.safeguards:type_name -> dc.command.v1.Safeguards
-	7,  // 19: dc.command.v1.TopicState.settings:type_name -> dc.command.v1.TopicSettings
-	7,  // 20: dc.command.v1.TopicSet.settings:type_name -> dc.command.v1.TopicSettings
-	11, // 21: dc.command.v1.TopicSet.consumer_groups:type_name -> dc.command.v1.TopicPutGroup
-	12, // 22: dc.command.v1.TopicPutGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
-	22, // 23: dc.command.v1.TopicSeek.cursors:type_name -> dc.command.v1.TopicCursor
-	12, // 24: dc.command.v1.TopicGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
-	21, // 25: dc.command.v1.TopicGroup.progress:type_name -> dc.command.v1.TopicProgress
-	18, // 26: dc.command.v1.TopicGroup.fence:type_name -> dc.command.v1.TopicStamp
-	20, // 27: dc.command.v1.TopicGroup.starts:type_name -> dc.command.v1.TopicOffset
-	16, // 28: dc.command.v1.TopicSaveMembers.put:type_name -> dc.command.v1.KafkaMember
-	17, // 29: dc.command.v1.KafkaMember.protocols:type_name -> dc.command.v1.KafkaProtocol
-	18, // 30: dc.command.v1.TopicCommit.stamp:type_name -> dc.command.v1.TopicStamp
-	20, // 31: dc.command.v1.TopicCommit.offsets:type_name -> dc.command.v1.TopicOffset
-	20, // 32: dc.command.v1.TopicCommit.starts:type_name -> dc.command.v1.TopicOffset
-	18, // 33: dc.command.v1.TopicOffset.stamp:type_name -> dc.command.v1.TopicStamp
-	22, // 34: dc.command.v1.TopicProgress.cursors:type_name -> dc.command.v1.TopicCursor
-	23, // 35: dc.command.v1.TopicCursor.backlogs:type_name -> dc.command.v1.TopicBacklog
-	21, // 36: dc.command.v1.TopicDeal.progress:type_name -> dc.command.v1.TopicProgress
-	6,  // 37: dc.command.v1.TopicDeal.dead_letters:type_name -> dc.command.v1.TopicPart
-	27, // 38: dc.command.v1.TopicCompact.records:type_name -> dc.command.v1.TopicRecord
-	4,  // 39: dc.command.v1.TopicDeliver.first:type_name -> dc.command.v1.TopicTicket
-	40, // [40:40] is the sub-list for method output_type
-	40, // [40:40] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	6,  // 0: dc.command.v1.TopicCommand.publish:type_name -> dc.command.v1.TopicPublish
+	10, // 1: dc.command.v1.TopicCommand.set:type_name -> dc.command.v1.TopicSet
+	11, // 2: dc.command.v1.TopicCommand.drop:type_name -> dc.command.v1.TopicDrop
+	12, // 3: dc.command.v1.TopicCommand.put_group:type_name -> dc.command.v1.TopicPutGroup
+	14, // 4: dc.command.v1.TopicCommand.seek:type_name -> dc.command.v1.TopicSeek
+	25, // 5: dc.command.v1.TopicCommand.deal:type_name -> dc.command.v1.TopicDeal
+	26, // 6: dc.command.v1.TopicCommand.trim:type_name -> dc.command.v1.TopicTrim
+	27, // 7: dc.command.v1.TopicCommand.compact:type_name -> dc.command.v1.TopicCompact
+	29, // 8: dc.command.v1.TopicCommand.deliver:type_name -> dc.command.v1.TopicDeliver
+	5,  // 9: dc.command.v1.TopicCommand.delivered:type_name -> dc.command.v1.TopicTicket
+	31, // 10: dc.command.v1.TopicCommand.end_trash:type_name -> dc.command.v1.EndTrash
+	32, // 11: dc.command.v1.TopicCommand.safeguards:type_name -> dc.command.v1.SetSafeguards
+	20, // 12: dc.command.v1.TopicCommand.commit:type_name -> dc.command.v1.TopicCommit
+	16, // 13: dc.command.v1.TopicCommand.save_members:type_name -> dc.command.v1.TopicSaveMembers
+	1,  // 14: dc.command.v1.TopicCommand.release:type_name -> dc.command.v1.TopicRelease
+	3,  // 15: dc.command.v1.TopicCommand.quotas:type_name -> dc.command.v1.TopicQuota
+	2,  // 16: dc.command.v1.TopicCommand.sequence:type_name -> dc.command.v1.TopicSequence
+	5,  // 17: dc.command.v1.TopicResult.tickets:type_name -> dc.command.v1.TopicTicket
+	7,  // 18: dc.command.v1.TopicPublish.parts:type_name -> dc.command.v1.TopicPart
+	33, // 19: dc.command.v1.TopicSettings.safeguards:type_name -> dc.command.v1.Safeguards
+	8,  // 20: dc.command.v1.TopicState.settings:type_name -> dc.command.v1.TopicSettings
+	8,  // 21: dc.command.v1.TopicSet.settings:type_name -> dc.command.v1.TopicSettings
+	12, // 22: dc.command.v1.TopicSet.consumer_groups:type_name -> dc.command.v1.TopicPutGroup
+	13, // 23: dc.command.v1.TopicPutGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
+	23, // 24: dc.command.v1.TopicSeek.cursors:type_name -> dc.command.v1.TopicCursor
+	13, // 25: dc.command.v1.TopicGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
+	22, // 26: dc.command.v1.TopicGroup.progress:type_name -> dc.command.v1.TopicProgress
+	19, // 27: dc.command.v1.TopicGroup.fence:type_name -> dc.command.v1.TopicStamp
+	21, // 28: dc.command.v1.TopicGroup.starts:type_name -> dc.command.v1.TopicOffset
+	17, // 29: dc.command.v1.TopicSaveMembers.put:type_name -> dc.command.v1.KafkaMember
+	18, // 30: dc.command.v1.KafkaMember.protocols:type_name -> dc.command.v1.KafkaProtocol
+	19, // 31: dc.command.v1.TopicCommit.stamp:type_name -> dc.command.v1.TopicStamp
+	21, // 32: dc.command.v1.TopicCommit.offsets:type_name -> dc.command.v1.TopicOffset
+	21, // 33: dc.command.v1.TopicCommit.starts:type_name -> dc.command.v1.TopicOffset
+	19, // 34: dc.command.v1.TopicOffset.stamp:type_name -> dc.command.v1.TopicStamp
+	23, // 35: dc.command.v1.TopicProgress.cursors:type_name -> dc.command.v1.TopicCursor
+	24, // 36: dc.command.v1.TopicCursor.backlogs:type_name -> dc.command.v1.TopicBacklog
+	22, // 37: dc.command.v1.TopicDeal.progress:type_name -> dc.command.v1.TopicProgress
+	7,  // 38: dc.command.v1.TopicDeal.dead_letters:type_name -> dc.command.v1.TopicPart
+	28, // 39: dc.command.v1.TopicCompact.records:type_name -> dc.command.v1.TopicRecord
+	5,  // 40: dc.command.v1.TopicDeliver.first:type_name -> dc.command.v1.TopicTicket
+	41, // [41:41] is the sub-list for method output_type
+	41, // [41:41] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_topic_proto_init() }
@@ -3142,15 +3208,16 @@ func file_topic_proto_init() {
 		(*TopicCommand_Coordinate)(nil),
 		(*TopicCommand_SaveMembers)(nil),
 		(*TopicCommand_ExpireGroup)(nil),
+		(*TopicCommand_Release)(nil),
 	}
-	file_topic_proto_msgTypes[12].OneofWrappers = []any{}
+	file_topic_proto_msgTypes[13].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_topic_proto_rawDesc), len(file_topic_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   30,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

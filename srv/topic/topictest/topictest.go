@@ -44,6 +44,9 @@ type World struct {
 	// Trash hears of the topics that go to the trash.
 	Trash metatest.Trash
 
+	// Latency is how many nanoseconds each proposal takes.
+	Latency atomic.Int64
+
 	local   *rpc.Local
 	service *topic.Service
 	names   names
@@ -125,6 +128,7 @@ type disk struct {
 }
 
 func (d disk) Propose(ctx context.Context, id dc.RequestID, body []byte) ([]byte, error) {
+	time.Sleep(time.Duration(d.w.Latency.Load()))
 	switch {
 	case len(body) > dc.MaxCommandBytes:
 		panic("topictest: a command that no real group would take")

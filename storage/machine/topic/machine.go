@@ -111,6 +111,8 @@ func (s *step) run(c *command.TopicCommand) (result []byte, err error) {
 		s.delivered(op.Delivered)
 	case *command.TopicCommand_Tick:
 		s.tick()
+	case *command.TopicCommand_Release:
+		s.releaseAhead(op.Release)
 	case *command.TopicCommand_Sweep:
 		s.sweep(op.Sweep)
 	case *command.TopicCommand_Upgrade:

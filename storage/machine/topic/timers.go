@@ -2,9 +2,11 @@ package topic
 
 import (
 	"bytes"
+	"iter"
 
 	"missingos/srv/dc"
 	"missingos/storage"
+	"missingos/storage/command"
 )
 
 // What one tick, one sweep or one step of an upgrade does at most, about.
@@ -35,6 +37,47 @@ func NextTimer(rd storage.Reader) (dueMs uint64, ok bool) {
 		return dueMs, true
 	}
 	return 0, false
+}
+
+// A Timer is one that has not fired.
+type Timer struct {
+	Key   []byte // for command.TopicRelease; valid until the next timer
+	DueMs uint64
+	Topic uint64 // of a delayed message; 0 for any other timer
+}
+
+// Timers yields them in order, from a key on, which may be nil.
+func Timers(rd storage.Reader, from []byte) iter.Seq[Timer] {
+	return func(yield func(Timer) bool) {
+		span := timers(rd)
+		if bytes.Compare(from, span.Start) > 0 {
+			span.Start = bytes.Clone(from)
+		}
+		for timer := range rd.Scan(span) {
+			t := Timer{Key: timer}
+			var row []byte
+			if t.DueMs, row = splitKey(timer); row[0] == rowDelayed {
+				t.Topic, _ = splitKey(row)
+			}
+			if !yield(t) {
+				return
+			}
+		}
+	}
+}
+
+func (s *step) releaseAhead(c *command.TopicRelease) {
+	size := 0
+	for _, timer := range c.Timers {
+		dueMs, row := splitKey(timer)
+		if dueMs > s.now() || size >= stepBytes {
+			return
+		}
+		if _, set := s.Get(timer); set {
+			s.Delete(timer)
+			size += s.release(row)
+		}
+	}
 }
 
 func (s *step) tick() {
