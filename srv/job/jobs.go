@@ -111,6 +111,9 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 	if err := t.checkRoutes(name, p.UID, spec); err != nil {
 		return nil, err
 	}
+	if err := t.dropGoneDependencies(c); err != nil {
+		return nil, err
+	}
 	digestRights(c, spec)
 	s.cfg.classify(c, spec)
 	if err := t.digestSubject(c); err != nil {
@@ -125,7 +128,7 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 	if p.AtSSHGateway() { // a user with too many jobs must be able to log in and stop some
 		return sub, nil
 	}
-	return sub, t.admitMore(p.UID)
+	return sub, cmp.Or(t.admitMore(p.UID), t.admitService(p.UID, name, spec))
 }
 
 // admitName keeps a confined caller with uid 0 from replacing another user's ended job. The state machine sees only the

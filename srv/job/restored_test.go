@@ -192,9 +192,10 @@ const small = " cpu=0.01 memory=8M"
 
 func TestOnlyWhatTheRestoreHasStoppedIsResumed(t *testing.T) {
 	acrossRestore(t, func(c *cluster) {
-		for _, name := range []string{"kept", "stopped-before", "stopped", "started", "replaced", "removed"} {
+		for _, name := range []string{"kept", "stopped-before", "started", "replaced", "removed"} {
 			c.submit(name + " type=service" + small)
 		}
+		c.submit("stopped" + small) // a service would never expire
 		c.submit("done env=LIVES=1s" + small)
 		c.mustControl(ownerOfJobs, "stopped-before", work.Control_STOP)
 		c.awaitPhase("done", work.Job_SUCCEEDED)

@@ -2,7 +2,6 @@ package job
 
 import (
 	"context"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,7 +16,6 @@ import (
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/unattended"
 	"missingos/srv/dc/work"
-	"missingos/srv/internal/backupjob"
 	"missingos/srv/replica"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -54,6 +52,9 @@ type term struct {
 
 	scratches map[uint64]scratch // by job
 
+	changedJobs  map[uint64]string // with their names, until the expiry takes them in
+	keptServices atomic.Pointer[serviceCounts]
+
 	volumeWaits    map[uint64]volumeWait // by fencing token
 	missingSources atomic.Pointer[[]*command.JobsSource]
 
@@ -68,7 +69,7 @@ func newTerm(cfg *Config, r replica.Replica) *term {
 		broker: broker.New(), leases: map[uint64]*lease{}, jobNews: news{}, nodeNews: news{},
 		claiming: make(chan struct{}, 1), recording: make(chan struct{}, 1),
 		newScratch: make(chan struct{}, 1), scratches: map[uint64]scratch{}, unjudged: map[uint64]struct{}{},
-		volumeWaits: map[uint64]volumeWait{},
+		volumeWaits: map[uint64]volumeWait{}, changedJobs: map[uint64]string{},
 	}
 	t.catalog = newCatalog(t)
 	return t
@@ -220,7 +221,7 @@ func (t *term) takeLocked(c *work.Change) {
 		t.noteLocked(n)
 	}
 	for _, j := range c.Jobs {
-		t.unjudged[j.Id] = struct{}{}
+		t.unjudged[j.Id], t.changedJobs[j.Id] = struct{}{}, j.Name
 		t.noteInputLocked(j)
 		t.noteScratchLocked(j)
 		if t.jobNews.tell(j.Id); j.Ended() {
@@ -292,28 +293,6 @@ func (t *term) await(ctx context.Context, news <-chan struct{}, most time.Durati
 	case <-timer.C:
 	case <-ctx.Done():
 	case <-t.over:
-	}
-}
-
-// purge removes jobs that were forgotten or ended long ago: first their output, which nothing else would find.
-func (t *term) purge(ctx context.Context) {
-	for ; ctx.Err() == nil; t.await(ctx, t.litter, time.Minute) {
-		var ids []uint64
-		err := t.replica.View(ctx, func(rd storage.Reader) error {
-			kept := backupjob.Kept(rd)
-			ids = job.Expired(rd, t.replica.Clock(), dc.MaxScanPage)
-			ids = slices.DeleteFunc(ids, func(id uint64) bool { return slices.Contains(kept, id) })
-			return nil
-		})
-		for ; err == nil && len(ids) > 0; ids = ids[1:] {
-			if err = t.cfg.Discard(ctx, ids[0]); err == nil {
-				_, err = t.insist(ctx, &command.JobsCommand{Op: &command.JobsCommand_Purge{Purge: ids[0]}})
-			}
-		}
-		t.reportWork(ctx, "remove old jobs", err)
-		if err != nil && ctx.Err() == nil {
-			t.cfg.Log.Warn("cannot remove old jobs yet", "err", err)
-		}
 	}
 }
 
