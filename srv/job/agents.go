@@ -187,11 +187,12 @@ func (s *Service) Report(ctx context.Context, r *dcpb.JobsReportRequest) (*dcpb.
 	if len(one.outcomes) > dc.MaxPlanSteps || one.bytes > dc.MaxCommandBytes/2 {
 		return nil, dc.Errorf(dc.TooLarge, "job.report", "", "%d outcomes of %d bytes are too many for one command", len(one.outcomes), one.bytes)
 	}
-	t.releaseReported(ctx, one.outcomes)
+	undecided := t.releaseReported(ctx, one.outcomes)
 	for queue := t.reports; ; queue = nil {
 		select {
 		case queue <- one:
 		case <-one.done:
+			_ = t.releaseSources(ctx, t.dropAwaited(undecided, nil)) // or watchSources does
 			return &dcpb.JobsText{}, nil
 		case <-t.over:
 			return nil, dc.Errorf(dc.Unavailable, "job.report", "", "%w", errOver)

@@ -284,7 +284,7 @@ func (s *Service) Control(ctx context.Context, r *dcpb.JobsControlRequest) (*dcp
 	defer release()
 	_, err = t.do(ctx, rpc.RequestID(r.Header), &command.JobsCommand{Uid: p.UID, Op: &command.JobsCommand_Control{Control: control}})
 	if err == nil {
-		t.releaseStopped(ctx, r.Control.Job)
+		t.releaseStopped(ctx, control)
 	}
 	if spec != nil && spec.Host {
 		s.cfg.auditHost(p, j.Name, err)

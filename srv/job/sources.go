@@ -18,7 +18,7 @@ import (
 )
 
 // The source of a disk or an exclusive volume is expected from when a task takes it, until it is seen in its place
-// after that task's end. One that is expected is never created (docs/design/volumes.md#missing-sources).
+// after that task's last attempt. One that is expected is never created (docs/design/volumes.md#missing-sources).
 
 // releaseTimeout bounds how long that look delays the end of a task. watchSources does the rest.
 const releaseTimeout = 3 * time.Second
@@ -101,7 +101,7 @@ func (t *term) awaitSources(ctx context.Context, q *volumeRequest) error {
 		} else if !found.lacks(s.Volume) {
 			continue
 		}
-		why := fmt.Sprintf("waits for %s, which was removed or moved while a task held it: %s",
+		why := fmt.Sprintf("waits for %s, which was removed or moved while a task held it or was to run again: %s",
 			sourcePath(s), adviceFor(s))
 		t.noteWait(q, why)
 		t.await(ctx, nil, holdFor/2)
@@ -119,13 +119,15 @@ func adviceFor(s *command.JobsSource) string {
 type endingAttempt struct {
 	*volumeRequest
 	succeeded bool // as a batch task with volumes of its own, which may have moved its results away
+	last      bool // its task is known not to run again
 }
 
 // releaseReported comes before the ends of attempts are committed, and so before a user can see that a volume is free.
-func (t *term) releaseReported(ctx context.Context, outcomes []*work.Outcome) {
+// It returns the sources that are in their places, but whose tasks may run again, which only the commit decides.
+func (t *term) releaseReported(ctx context.Context, outcomes []*work.Outcome) (undecided []*command.JobsSource) {
 	var ending []endingAttempt
 	if !t.anySource() {
-		return
+		return nil
 	}
 	t.lock()
 	for _, o := range outcomes {
@@ -134,26 +136,37 @@ func (t *term) releaseReported(ctx context.Context, outcomes []*work.Outcome) {
 		}
 	}
 	t.mu.Unlock()
-	t.releaseEnding(ctx, ending)
+	return t.releaseEnding(ctx, ending, nil)
 }
 
 // releaseStopped follows a command to a job. Whoever has stopped tasks may remove their volumes without waiting.
-func (t *term) releaseStopped(ctx context.Context, id uint64) {
+func (t *term) releaseStopped(ctx context.Context, c *work.Control) {
 	var ending []endingAttempt
 	if !t.anySource() {
 		return
 	}
 	t.lock()
-	if j := t.broker.Cell.Job(id); j != nil {
+	if j := t.broker.Cell.Job(c.Job); j != nil {
 		for _, task := range j.Tasks {
 			if task.Active() && stopsForGood(j.Job, task) {
-				stop := &work.Outcome{Job: id, Task: task.Index, Fence: task.Fence, Node: task.Node}
+				stop := &work.Outcome{Job: c.Job, Task: task.Index, Fence: task.Fence, Node: task.Node}
 				ending = t.appendEndingLocked(ending, stop)
 			}
 		}
 	}
 	t.mu.Unlock()
-	t.releaseEnding(ctx, ending)
+	var between []string // the sources of tasks that were between two attempts
+	if c.Verb == work.Control_STOP || c.Verb == work.Control_KILL || c.Verb == work.Control_SCALE {
+		_ = t.replica.Local(func(rd storage.Reader) error { // it fails when the term has ended
+			for s := range job.Sources(rd) {
+				if s.Volume.Job == c.Job && !job.Held(rd, s.Volume) {
+					between = append(between, string(s.Name))
+				}
+			}
+			return nil
+		})
+	}
+	t.releaseEnding(ctx, ending, between)
 }
 
 func stopsForGood(j *work.Job, task *work.Task) bool {
@@ -173,37 +186,48 @@ func (t *term) appendEndingLocked(all []endingAttempt, o *work.Outcome) []ending
 	}
 	common := func(v jobspec.Volume) bool { return v.Exclusive && !strings.Contains(v.Source, "DC_INDEX") }
 	alone := len(j.Tasks) == 1 || !slices.ContainsFunc(j.Versions[j.Tasks[o.Task].Version].Volumes, common)
-	return append(all, endingAttempt{q, alone && o.What == work.Outcome_SUCCEEDED && !j.Kind.Endless()})
+	done := o.What == work.Outcome_SUCCEEDED && !j.Kind.Endless()
+	return append(all, endingAttempt{q, alone && done, done || stopsForGood(j.Job, j.Tasks[o.Task])})
 }
 
-func (t *term) releaseEnding(ctx context.Context, attempts []endingAttempt) {
+// releaseEnding releases the sources of some attempts and those with some names, if they are free and in their places.
+// It returns those that it has left only because a task may run again.
+func (t *term) releaseEnding(
+	ctx context.Context, attempts []endingAttempt, names []string,
+) (awaited []*command.JobsSource) {
 	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
 	defer cancel()
-	ending, succeeded, free := map[uint64]bool{}, map[uint64]bool{}, map[string]*command.JobsSource{}
-	var sources []work.Source
+	ending, succeeded, last := map[uint64]bool{}, map[uint64]bool{}, map[uint64]bool{}
 	for _, a := range attempts {
-		ending[a.holder.Fence], succeeded[a.holder.Fence], sources = true, a.succeeded, append(sources, a.sources...)
+		fence := a.holder.Fence
+		ending[fence], succeeded[fence], last[fence] = true, a.succeeded, a.last
+		for _, source := range a.sources {
+			names = append(names, source.Path)
+		}
 	}
-	if len(sources) == 0 {
-		return
+	if len(names) == 0 {
+		return nil
 	}
+	free := map[string]*command.JobsSource{}
 	_ = t.replica.Local(func(rd storage.Reader) error { // it fails when the term has ended
-		for _, source := range sources {
-			if s := job.Source(rd, source.Path); s != nil && !sourceHeld(rd, s, ending) {
-				free[source.Path] = s
+		for _, name := range names {
+			if s := job.Source(rd, name); s != nil && !sourceHeld(rd, s, ending) {
+				free[name] = s
 			}
 		}
 		return nil
 	})
-	var released []*command.JobsSource
+	var inPlace []*command.JobsSource
 	for name, s := range free {
 		if s.Volume.Image == 0 && succeeded[s.Volume.Fence] {
-			released = append(released, s)
+			inPlace = append(inPlace, s)
 		} else if found, err := t.cfg.Files.Find(ctx, name); err == nil && !found.lacks(s.Volume) {
-			released = append(released, s)
+			inPlace = append(inPlace, s)
 		}
 	}
+	released := t.dropAwaited(inPlace, last)
 	_ = t.releaseSources(ctx, released) // or watchSources does
+	return slices.DeleteFunc(inPlace, func(s *command.JobsSource) bool { return slices.Contains(released, s) })
 }
 
 func (t *term) releaseSources(ctx context.Context, sources []*command.JobsSource) error {

@@ -68,7 +68,7 @@ func (t *term) lookAtSources(ctx context.Context) {
 		}
 	}
 	t.missingSources.Store(&missing)
-	_ = t.releaseSources(ctx, released) // the next look tries again
+	_ = t.releaseSources(ctx, t.dropAwaited(released, nil)) // the next look tries again
 }
 
 // expectHeld records the sources of tasks that have run since before the cluster had the format of 0.15.

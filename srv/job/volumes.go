@@ -112,15 +112,12 @@ func (t *term) volumeRequestLocked(node uint64, r *dcpb.JobsOpenVolumesRequest) 
 	if !task.Active() || task.Fence != r.Fence || task.Node != node {
 		return nil, dc.Errorf(dc.Denied, "job.volumes", "", "the attempt is not on this node")
 	}
-	version, index := j.Versions[task.Version], j.Versions[task.Version].Index(r.Task)
-	if slow := j.Stages.BackupOf(r.Task); slow != 0 {
-		index = int(slow)
-	}
+	version := j.Versions[task.Version]
 	q := &volumeRequest{node: node, who: placed(t.cfg.Auth.Rules(), version).Principal(), holder: &work.Volume{
 		Job: j.Id, Task: r.Task, Fence: r.Fence, JobName: j.Name, Uid: j.Owner.GetUid(), Node: n.Name,
 	}}
 	q.version = task.Version
-	env := map[string]string{"DC_INDEX": strconv.Itoa(index), "DC_JOB": j.Name, "DC_NODE": n.Name}
+	env := sourceVariables(j, version, r.Task, n.Name)
 	uid := q.who.UID
 	if version.Record.ByRoot { // otherwise the node has no say in it
 		uid = r.User.GetUid()
@@ -136,6 +133,14 @@ func (t *term) volumeRequestLocked(node uint64, r *dcpb.JobsOpenVolumesRequest) 
 		}
 	}
 	return q, nil
+}
+
+func sourceVariables(j *scheduler.Job, version *scheduler.Version, task uint32, node string) map[string]string {
+	index := version.Index(task)
+	if slow := j.Stages.BackupOf(task); slow != 0 {
+		index = int(slow)
+	}
+	return map[string]string{"DC_INDEX": strconv.Itoa(index), "DC_JOB": j.Name, "DC_NODE": node}
 }
 
 func (t *term) openVolumes(ctx context.Context, q *volumeRequest) ([]*work.Volume, error) {
