@@ -44,6 +44,10 @@ type Tree struct{ room *room }
 // Root returns the top directory.
 func (t Tree) Root() synth.Dir { return t.room }
 
+// UseFormats makes the tree refuse at once what the cluster's format does not allow yet. Call it before the tree is
+// served.
+func (t Tree) UseFormats(formats dc.Formats) { t.room.formats = formats }
+
 // Suspend follows that of the mount. Without next it does nothing.
 func (t Tree) Suspend(next *handover.State) error {
 	if next == nil {
@@ -72,6 +76,7 @@ func NewTree(jobs *client.Jobs, archive Archive, users Users, inherited *handove
 }
 
 type room struct {
+	formats dc.Formats
 	jobs    *client.Jobs
 	archive Archive
 	users   Users

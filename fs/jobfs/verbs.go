@@ -40,13 +40,14 @@ func (j *job) checkRollback(ctx context.Context) error {
 		return err
 	}
 	refuse := func(kind dc.Kind, why string) error { return dc.Errorf(kind, "job.control", now.Name, "%s", why) }
+	keepsVersions := now.Kind.Endless() || now.Kind == work.Job_CRON
 	switch {
 	case now.Phase == work.Job_STOPPING:
 		return refuse(dc.Busy, "the job is stopping")
-	case now.Ended():
+	case now.Ended() && (!keepsVersions || j.room.formats.Check(dc.Format016) != nil):
 		return refuse(dc.Invalid, "the job has ended; start it first")
 	case now.Pull != 0 || now.Stable != now.Effective: // the rollback ends this update
-	case now.Reason != "":
+	case now.Reason != "" && !now.Ended():
 		return refuse(dc.Invalid,
 			"the update that failed has been rolled back already; to go further, name one of versions/")
 	case now.Version <= 1:

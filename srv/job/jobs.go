@@ -261,10 +261,13 @@ func (s *Service) Control(ctx context.Context, r *dcpb.JobsControlRequest) (*dcp
 	if err := s.cfg.checkFreeze(r.Control.GetFreeze()); err != nil {
 		return nil, err
 	}
-	j, spec, err := t.admitControl(ctx, p, r.Control)
-	control := r.Control
-	if err == nil {
-		control, err = t.controlRestored(ctx, p, r.Control)
+	control, refusal, err := t.resolveRollback(r.Control)
+	if err != nil {
+		return nil, err
+	}
+	j, spec, err := t.admitControl(ctx, p, control)
+	if err = cmp.Or(err, refusal); err == nil { // only who may control the job learns about its versions
+		control, err = t.controlRestored(ctx, p, control)
 	}
 	if err == nil {
 		err = s.cfg.prepareBreakpoints(ctx, p, r.Control)

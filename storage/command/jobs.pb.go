@@ -29,6 +29,9 @@ type JobsCommand struct {
 	Version uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
 	Uid     uint32                 `protobuf:"varint,10,opt,name=uid,proto3" json:"uid,omitempty"`   // who asks
 	Term    uint64                 `protobuf:"varint,11,opt,name=term,proto3" json:"term,omitempty"` // of what a leader has decided: see begin
+	// A new run of a service or a cron job takes over the versions of the ended one, which can thus be rolled back. It is
+	// set behind the gate of 0.16.
+	KeepVersions bool `protobuf:"varint,40,opt,name=keep_versions,json=keepVersions,proto3" json:"keep_versions,omitempty"`
 	// Types that are valid to be assigned to Op:
 	//
 	//	*JobsCommand_Begin
@@ -97,6 +100,13 @@ func (x *JobsCommand) GetTerm() uint64 {
 		return x.Term
 	}
 	return 0
+}
+
+func (x *JobsCommand) GetKeepVersions() bool {
+	if x != nil {
+		return x.KeepVersions
+	}
+	return false
 }
 
 func (x *JobsCommand) GetOp() isJobsCommand_Op {
@@ -831,12 +841,13 @@ const file_jobs_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
 	"jobs.proto\x12\rdc.command.v1\x1a\fvolume.proto\x1a\n" +
-	"work.proto\"\x87\x05\n" +
+	"work.proto\"\xac\x05\n" +
 	"\vJobsCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x10\n" +
 	"\x03uid\x18\n" +
 	" \x01(\rR\x03uid\x12\x12\n" +
-	"\x04term\x18\v \x01(\x04R\x04term\x12\x16\n" +
+	"\x04term\x18\v \x01(\x04R\x04term\x12#\n" +
+	"\rkeep_versions\x18( \x01(\bR\fkeepVersions\x12\x16\n" +
 	"\x05begin\x18\f \x01(\bH\x00R\x05begin\x123\n" +
 	"\x06submit\x18\r \x01(\v2\x19.dc.command.v1.JobsSubmitH\x00R\x06submit\x12/\n" +
 	"\acontrol\x18\x0e \x01(\v2\x13.dc.work.v1.ControlH\x00R\acontrol\x12&\n" +

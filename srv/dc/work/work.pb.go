@@ -837,11 +837,12 @@ type Job struct {
 	OutOfMemory uint32                 `protobuf:"varint,42,opt,name=out_of_memory,json=outOfMemory,proto3" json:"out_of_memory,omitempty"` // attempts in which a process was killed for lack of memory
 	Health      *Health                `protobuf:"bytes,43,opt,name=health,proto3" json:"health,omitempty"`                                 // only in replies to queries; it is never stored
 	// These are set behind the gate of 0.13.
-	Pull          uint64       `protobuf:"varint,50,opt,name=pull,proto3" json:"pull,omitempty"`                      // the job that pulls the image of this one, or of an update that waits for it
-	Pulling       string       `protobuf:"bytes,51,opt,name=pulling,proto3" json:"pulling,omitempty"`                 // that image
-	PullFor       uint64       `protobuf:"varint,52,opt,name=pull_for,json=pullFor,proto3" json:"pull_for,omitempty"` // set in such a job
-	Ids           uint32       `protobuf:"varint,53,opt,name=ids,proto3" json:"ids,omitempty"`                        // of a Slurm array: it has this many ids from its own on, one for each task
-	Interrupted   *Interrupted `protobuf:"bytes,60,opt,name=interrupted,proto3" json:"interrupted,omitempty"`         // while a restore keeps it stopped; the restores of 0.15 and before do not set it
+	Pull          uint64       `protobuf:"varint,50,opt,name=pull,proto3" json:"pull,omitempty"`                                     // the job that pulls the image of this one, or of an update that waits for it
+	Pulling       string       `protobuf:"bytes,51,opt,name=pulling,proto3" json:"pulling,omitempty"`                                // that image
+	PullFor       uint64       `protobuf:"varint,52,opt,name=pull_for,json=pullFor,proto3" json:"pull_for,omitempty"`                // set in such a job
+	Ids           uint32       `protobuf:"varint,53,opt,name=ids,proto3" json:"ids,omitempty"`                                       // of a Slurm array: it has this many ids from its own on, one for each task
+	Interrupted   *Interrupted `protobuf:"bytes,60,opt,name=interrupted,proto3" json:"interrupted,omitempty"`                        // while a restore keeps it stopped; the restores of 0.15 and before do not set it
+	FirstVersion  uint32       `protobuf:"varint,61,opt,name=first_version,json=firstVersion,proto3" json:"first_version,omitempty"` // with which this run began, if it has the versions of the run before; behind the gate of 0.16
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1154,6 +1155,13 @@ func (x *Job) GetInterrupted() *Interrupted {
 		return x.Interrupted
 	}
 	return nil
+}
+
+func (x *Job) GetFirstVersion() uint32 {
+	if x != nil {
+		return x.FirstVersion
+	}
+	return 0
 }
 
 // Interrupted is what the stop of a restore has removed from a job's record.
@@ -5616,7 +5624,7 @@ const file_work_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
 	"work.proto\x12\n" +
-	"dc.work.v1\"\x81\f\n" +
+	"dc.work.v1\"\xa6\f\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -5659,7 +5667,8 @@ const file_work_proto_rawDesc = "" +
 	"\apulling\x183 \x01(\tR\apulling\x12\x19\n" +
 	"\bpull_for\x184 \x01(\x04R\apullFor\x12\x10\n" +
 	"\x03ids\x185 \x01(\rR\x03ids\x129\n" +
-	"\vinterrupted\x18< \x01(\v2\x17.dc.work.v1.InterruptedR\vinterrupted\x1a9\n" +
+	"\vinterrupted\x18< \x01(\v2\x17.dc.work.v1.InterruptedR\vinterrupted\x12#\n" +
+	"\rfirst_version\x18= \x01(\rR\ffirstVersion\x1a9\n" +
 	"\vPlacedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\">\n" +

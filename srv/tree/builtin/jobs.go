@@ -59,6 +59,7 @@ func (b *set) jobsTree() tree.Tree {
 		files := jobfs.NewTree(b.jobs, outputs, jobfs.Users{UID: users.UID, Administers: func(p dc.Principal) bool {
 			return p.Job == "" && env.Auth.Rules().Decide(p, dc.VerbAdmin, "jobs", false).Allow
 		}}, env.Inherited)
+		files.UseFormats(env.Gates())
 		kind.UsesReserve = true
 		if len(b.core.Shim) > 0 {
 			b.tasks, err = b.newDriver(env)

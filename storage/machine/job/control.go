@@ -37,6 +37,8 @@ func (s *step) control(uid uint32, c *work.Control) error {
 		return j.controlLive(c)
 	case c.Verb == work.Control_START || c.Verb == work.Control_RESTART:
 		return j.runAnew()
+	case c.Verb == work.Control_ROLLBACK && c.Number != 0 && s.passesVersions(j.Job):
+		return j.startVersion(c.Number)
 	}
 	return j.refuse("the job has ended; start it first")
 }
@@ -107,12 +109,24 @@ func (j *openJob) controlTask(c *work.Control) error {
 	return nil
 }
 
-func (j *openJob) runAnew() error {
+func (j *openJob) checkHasName() error {
 	if ByName(j.s, j.Name).GetId() != j.Id {
 		return j.refuse("run %d is not the job that has the name now", j.Run)
 	}
+	return nil
+}
+
+func (j *openJob) runAnew() error {
+	if err := j.checkHasName(); err != nil {
+		return err
+	}
 	j.dropPull()
-	next := j.s.create(j.again(j.Version), j.LastRun+1)
+	var next *openJob
+	if c := j.again(j.Version); j.s.passesVersions(j.Job) {
+		next = j.s.createWithVersions(c, j.Job, j.Version)
+	} else {
+		next = j.s.create(c, j.LastRun+1)
+	}
 	if j.Stages == nil {
 		next.resize(j.Count)
 	}
@@ -174,14 +188,22 @@ func (j *openJob) goBack(version uint32) error {
 	if version == 0 && j.Reason != "" {
 		return j.refuse("the update that failed has been rolled back already; to go further, name one of versions/")
 	}
-	if version = cmp.Or(version, j.Version-1); j.shape(version) == nil {
+	version = cmp.Or(version, j.Version-1)
+	if err := j.admitRollback(version); err != nil {
+		return err
+	}
+	j.dropPull()
+	j.rollback(version, "")
+	return nil
+}
+
+func (j *openJob) admitRollback(version uint32) error {
+	if j.shape(version) == nil {
 		return j.refuse("there is no version %d to go back to; see versions/", version)
 	}
 	if Spec(j.s, j.Id, version).Pull != nil {
 		return j.refuse("the image of version %d was never pulled; submit versions/%[1]d again", version)
 	}
-	j.dropPull()
-	j.rollback(version, "")
 	return nil
 }
 

@@ -32,6 +32,7 @@ func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 		panic(fmt.Sprintf("job: command version %d, this program knows %d", c.Version, Version))
 	}
 	s := newStep(tx)
+	s.keepsVersions = c.KeepVersions
 	if c.Term != 0 && c.Term != s.state.Term {
 		return nil, dc.Errorf(dc.Stale, "job", "", "decided in term %d, which is over", c.Term)
 	}

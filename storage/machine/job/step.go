@@ -21,6 +21,8 @@ type step struct {
 	rooms  map[uint64]*command.JobsRoom
 	change work.Change
 	result command.JobsResult
+
+	keepsVersions bool // see command.JobsCommand
 }
 
 // An openJob is a job that a step works on.

@@ -128,7 +128,7 @@ func (s *step) submit(c *command.JobsSubmit) error {
 		s.job(before.Id).dropPull()
 	}
 	if before == nil || before.Ended() {
-		j := s.create(c, before.GetLastRun()+1)
+		j := s.submitRun(c, before)
 		j.takeName(before)
 		j.await(c.Shape.After)
 		return nil
@@ -165,20 +165,31 @@ func (s *step) create(c *command.JobsSubmit, run uint32) *openJob {
 }
 
 func (s *step) createAs(id uint64, c *command.JobsSubmit, run uint32) *openJob {
-	j := s.open(&work.Job{
-		Id: id, Name: c.Name, Run: run, LastRun: run, Kind: c.Shape.Kind, Owner: c.Owner, Stable: 1, SubmittedMs: s.Clock(), FiredMs: s.Clock(),
+	j := s.openRun(id, c, run)
+	j.begin(c)
+	return j
+}
+
+func (s *step) openRun(id uint64, c *command.JobsSubmit, run uint32) *openJob {
+	return s.open(&work.Job{
+		Id: id, Name: c.Name, Run: run, LastRun: run, Kind: c.Shape.Kind, Owner: c.Owner, Stable: 1,
+		SubmittedMs: s.Clock(), FiredMs: s.Clock(),
 	})
+}
+
+// begin gives a new run its spec, and lists it.
+func (j *openJob) begin(c *command.JobsSubmit) {
+	s := j.s
 	j.resize(c.Shape.Count)
 	j.Stages = proto.CloneOf(c.Shape.Stages)
 	j.addVersion("submitted", c.Version, c.Shape)
-	s.Set(key(rowLive, id), nil)
-	s.Set(runKey(c.Name, run), tuple.AppendUint(nil, id))
-	if run > dc.MaxJobRuns {
-		if old, ok := s.Get(runKey(c.Name, run-dc.MaxJobRuns)); ok {
+	s.Set(key(rowLive, j.Id), nil)
+	s.Set(runKey(j.Name, j.Run), tuple.AppendUint(nil, j.Id))
+	if j.Run > dc.MaxJobRuns {
+		if old, ok := s.Get(runKey(j.Name, j.Run-dc.MaxJobRuns)); ok {
 			s.discard(ByID(s, last(old)))
 		}
 	}
-	return j
 }
 
 // takeName takes over from the job that had the name, if any. The last run of a cron job may still be ending.
@@ -214,8 +225,7 @@ func (j *openJob) addVersion(what string, v *work.Version, shape *work.Shape) {
 	} else {
 		s.change.Versions = append(s.change.Versions, Spec(s, j.Id, shape.Effective))
 	}
-	s.Set(key(rowVersion, j.Id, uint64(j.Version)), codec.Encode(v))
-	s.Set(key(rowShape, j.Id, uint64(j.Version)), codec.Encode(shape))
+	j.putVersion(v, shape)
 	s.change.Versions = append(s.change.Versions, v)
 	j.tell(what, fmt.Sprintf("version %d", j.Version))
 	if v.Pull != nil {
@@ -235,6 +245,11 @@ func (j *openJob) addVersion(what string, v *work.Version, shape *work.Shape) {
 			s.forgetReader(j.Id, old)
 		}
 	}
+}
+
+func (j *openJob) putVersion(v *work.Version, shape *work.Shape) {
+	j.s.Set(key(rowVersion, j.Id, uint64(v.Number)), codec.Encode(v))
+	j.s.Set(key(rowShape, j.Id, uint64(v.Number)), codec.Encode(shape))
 }
 
 func (j *openJob) beginUpdate(shape *work.Shape) {

@@ -1,0 +1,62 @@
+package job
+
+import (
+	"bytes"
+	"slices"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+	"missingos/storage"
+	"missingos/storage/machine/job"
+)
+
+// resolveRollback gives a rollback without a version its number, if the job has had no update since it was stopped. A
+// stop erases what tells the state machine that the latest version is itself a rollback, and a start does not bring
+// that back. The rights to run the version are checked afterwards, as if the caller had named it.
+func (t *term) resolveRollback(c *work.Control) (resolved *work.Control, refusal, _ error) {
+	resolved = c
+	if c.GetVerb() != work.Control_ROLLBACK || c.Number != 0 || c.Task != nil ||
+		t.cfg.Formats.Check(dc.Format016) != nil {
+		return c, nil, nil
+	}
+	err := t.replica.Local(func(rd storage.Reader) error {
+		j := job.ByID(rd, c.Job)
+		if j == nil || !lastingKind(j.Kind) || !j.Ended() && (j.Version != j.FirstVersion || j.Pull != 0) {
+			return nil
+		}
+		var version uint32
+		if version, refusal = versionBefore(rd, j); refusal == nil {
+			resolved = &work.Control{Job: c.Job, Verb: c.Verb, Number: version}
+		}
+		return nil
+	})
+	return resolved, refusal, err
+}
+
+// versionBefore returns the latest version whose tasks differ from the present ones, or the stable one if an update
+// was under way.
+func versionBefore(rd storage.Reader, j *work.Job) (uint32, error) {
+	refuse := func(why string) (uint32, error) {
+		return 0, dc.Errorf(dc.Invalid, "job.control", j.Name, "%s", why)
+	}
+	shape := func(version uint32) *work.Shape { return job.Shape(rd, &work.Job{Id: j.Id, Version: version}) }
+	digest, image := shape(j.Version).Digest, job.Spec(rd, j.Id, j.Version).Image
+	alike := func(version uint32) bool {
+		return bytes.Equal(shape(version).Digest, digest) && job.Spec(rd, j.Id, version).Image == image
+	}
+	earlier := slices.DeleteFunc(job.Versions(rd, j.Id), func(version uint32) bool { return version == j.Version })
+	slices.Reverse(earlier)
+	stable := slices.IndexFunc(earlier, func(version uint32) bool { return shape(version).Effective == j.Stable })
+	other := slices.IndexFunc(earlier, func(version uint32) bool { return !alike(version) })
+	switch {
+	case len(earlier) == 0:
+		return refuse("there is no version to go back to; see versions/")
+	case j.Stable != j.Effective && stable >= 0 && !alike(earlier[stable]):
+		return earlier[stable], nil
+	case other < 0:
+		return earlier[0], nil
+	case slices.ContainsFunc(earlier[other:], alike):
+		return refuse("the latest version is itself a return to an earlier one; to go further, name one of versions/")
+	}
+	return earlier[other], nil
+}
