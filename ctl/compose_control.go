@@ -93,6 +93,7 @@ func (c composeCall) withSteps(
 	} else if len(profiles) == 0 {
 		profiles = strings.Split(os.Getenv("COMPOSE_PROFILES"), ",")
 	}
+	p.roles, p.profiles = roles, profiles
 	return do(p, orderSteps(jobs, roles, profiles))
 }
 
@@ -199,8 +200,34 @@ func composeStart(ctx context.Context, c composeCall) error {
 				wanted[d.Service] = wanted[d.Service] || wanted[s.Name] && needed
 			}
 		}
-		return c.rollAndPrint(ctx, p, slices.DeleteFunc(steps, func(s *composeStep) bool { return !wanted[s.Name] }))
+		missing := c.withoutJobs(p, steps, wanted)
+		err := c.rollAndPrint(ctx, p, slices.DeleteFunc(steps, func(s *composeStep) bool { return !wanted[s.Name] }))
+		if err == nil && len(missing) > 0 {
+			err = fmt.Errorf("the project %s has no job for %s, which stays down; make it with `dcctl compose up`",
+				p.name, strings.Join(missing, ", "))
+		}
+		return err
 	})
+}
+
+// withoutJobs lists the services that `start` would start, but whose jobs have been removed or were never made. It
+// leaves out one that was only to complete before others, which are there.
+func (c composeCall) withoutJobs(p *composeProject, steps []*composeStep, wanted map[string]bool) (missing []string) {
+	needed, completed := map[string]bool{}, map[string]bool{}
+	for _, s := range steps {
+		for _, d := range p.roles[s.Name].DependsOn {
+			needed[d.Service] = needed[d.Service] || wanted[s.Name] && d.Required
+			completed[d.Service] = completed[d.Service] || d.Condition == compose.Completed
+		}
+	}
+	for _, service := range p.store.Services {
+		role := p.roles[service]
+		selected := needed[service] || len(c.args) == 0 && role.IsEnabled(p.profiles)
+		if selected && !role.NoReplicas && !completed[service] && stepOf(steps, service) == nil {
+			missing = append(missing, service)
+		}
+	}
+	return missing
 }
 
 func composeRestart(ctx context.Context, c composeCall) error {

@@ -68,6 +68,7 @@ func (p *composeProject) remove(ctx context.Context, removed *table) error {
 	if err != nil {
 		return err
 	}
+	p.store.NoteDown()
 	for _, name := range p.store.Secrets {
 		if err := os.Remove(p.store.SecretFile(name)); err == nil {
 			removed.rows = append(removed.rows, []string{"secret", name})

@@ -18,6 +18,10 @@ type composeProject struct {
 	*Env
 	name, jobs string
 	store      *compose.Store
+
+	// These are set by withSteps.
+	roles    map[string]compose.Role
+	profiles []string
 }
 
 // project reads the Compose file only if the project's name is not given.
@@ -41,7 +45,7 @@ func openComposeProject(env *Env, name string) (*composeProject, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &composeProject{env, name, filepath.Join(mount, "jobs"), store}, store.Read()
+	return &composeProject{Env: env, name: name, jobs: filepath.Join(mount, "jobs"), store: store}, store.Read()
 }
 
 // lock waits for other commands that change the project, and reads what they have left.

@@ -12,7 +12,7 @@ import (
 type Role struct {
 	DependsOn  []Dependency `json:"depends_on,omitempty"`
 	Profiles   []string     `json:"profiles,omitempty"`
-	NoReplicas bool         `json:"no_replicas,omitempty"` // its last `up` has scaled it to 0
+	NoReplicas bool         `json:"no_replicas,omitempty"` // its last `up` has scaled it to 0, or it has had none
 	Removed    bool         `json:"removed,omitempty"`     // it has left the file
 }
 
@@ -47,10 +47,24 @@ func (s *Store) CameFrom(project *types.Project) bool {
 func (c *Changes) rememberRoles() {
 	roles := c.store.RolesIn(c.app.project)
 	for _, s := range c.services {
-		if role := roles[s.Name]; !s.oneOff {
+		role := roles[s.Name]
+		if !s.oneOff {
 			role.NoReplicas = s.Replicas == 0
-			roles[s.Name] = role
+		} else if slices.Contains(c.added, s.Name) {
+			role.NoReplicas = true
 		}
+		roles[s.Name] = role
 	}
 	c.store.Roles = roles
+}
+
+// NoteDown records that no service is to run before its next `up`.
+func (s *Store) NoteDown() {
+	roles := map[string]Role{}
+	for _, name := range s.Services {
+		role := s.Roles[name]
+		role.NoReplicas = true
+		roles[name] = role
+	}
+	s.Roles = roles
 }

@@ -178,6 +178,7 @@ type Changes struct {
 
 	app      *App
 	services []*Service // those that are to start
+	added    []string   // the names of those that are new to the project
 	scan     *fileScan
 	disks    Disks
 	store    *Store
@@ -221,7 +222,9 @@ func (s *Store) Prepare(app *App, services []*Service) (*Changes, error) {
 		if len(service.uploads)+len(service.inHome)+len(service.secrets) > 0 {
 			service.spec.Env[inputsVariable] = fmt.Sprintf("%.8x", inputs.Sum(nil))
 		}
-		s.Services = appendNew(s.Services, service.Name)
+		if !slices.Contains(s.Services, service.Name) {
+			s.Services, c.added = append(s.Services, service.Name), append(c.added, service.Name)
+		}
 	}
 	for _, v := range app.Volumes {
 		if !v.External {
