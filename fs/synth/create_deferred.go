@@ -42,6 +42,7 @@ func (s *Server) addCreation(in *fuse.CreateIn, name, key string, at place) *cre
 	c.dirName = at.route.parent.name
 	c.entry = &entry{key: key, place: at, lookups: 1, creation: c}
 	s.nodes[c.node], s.creations[c.handle] = c.entry, c
+	s.newNodes++
 	return c
 }
 

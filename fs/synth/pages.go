@@ -50,6 +50,7 @@ func (s *Server) inodeOf(id uint64) (_ *kernelInode, shared bool) {
 // rememberFile is [Server.remember] for the answer to h with the attributes a. The file gets an inode of its own
 // if the usual one is needed for a copy, or has a raised size.
 func (s *Server) rememberFile(n Node, at place, a *fuse.Attr, h *fuse.InHeader) uint64 {
+	s.prune()
 	if !a.IsRegular() {
 		return s.remember(n, at)
 	}

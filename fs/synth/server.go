@@ -50,6 +50,7 @@ type Server struct {
 	nodes      map[uint64]*entry
 	byKey      map[string]uint64
 	lastNode   uint64
+	newNodes   int // since the last prune
 	handles    map[uint64]*open
 	dirs       map[uint64]*dirHandle
 	lastHandle uint64
@@ -72,6 +73,7 @@ type entry struct {
 	shared  bool   // found through byKey
 	lookups uint64 // how many of them the kernel has not forgotten
 	isDir   bool
+	used    bool // since the last prune
 
 	inode    kernelInode
 	ino      uint64 // of a regular file, as of its last lookup
@@ -254,12 +256,13 @@ func (s *Server) rememberLocked(n Node, key string, at place, alone bool) uint64
 			id = s.lastNode | IDBit
 		}
 		s.nodes[id] = &entry{key: key, shared: !alone}
+		s.newNodes++
 		if !alone {
 			s.byKey[key] = id
 		}
 	}
 	e := s.nodes[id]
-	e.node, e.place = n, at
+	e.node, e.place, e.used = n, at, true
 	if _, isDir := n.(Dir); isDir && !e.isDir {
 		e.isDir = true
 		s.recordDir(id, e)
