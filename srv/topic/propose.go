@@ -18,6 +18,7 @@ import (
 func (t *term) propose(ctx context.Context, id dc.RequestID, c *command.TopicCommand) (*command.TopicResult, error) {
 	proposed := &command.TopicCommand{Version: topic.Version, Group: uint64(t.replica.Group()), Topic: c.Topic, Op: c.Op}
 	proposed.Sequence, proposed.IndexTimestamps = c.Sequence, t.cfg.Formats.Check(dc.Format013) == nil
+	proposed.PackTombstones = t.cfg.Formats.Check(dc.Format016) == nil
 	f := &gate.Command{ID: id, KeepsDirs: func() bool { return t.keepsLeased(c) }}
 	f.Dirs, f.Values = footprintOf(c)
 	f.Measure = func(ctx context.Context) (err error) {

@@ -57,6 +57,7 @@ type TopicCommand struct {
 	Quotas          []*TopicQuota     `protobuf:"bytes,71,rep,name=quotas,proto3" json:"quotas,omitempty"`                                           // of a publish; set by the leader
 	Sequence        *TopicSequence    `protobuf:"bytes,40,opt,name=sequence,proto3" json:"sequence,omitempty"`                                       // of a publish; format 0.13
 	IndexTimestamps bool              `protobuf:"varint,41,opt,name=index_timestamps,json=indexTimestamps,proto3" json:"index_timestamps,omitempty"` // set by the leader from format 0.13 on: logs that it appends to index timestamps
+	PackTombstones  bool              `protobuf:"varint,42,opt,name=pack_tombstones,json=packTombstones,proto3" json:"pack_tombstones,omitempty"`    // set by the leader from format 0.16 on: a dropped topic leaves a bit, and not a row
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -325,6 +326,13 @@ func (x *TopicCommand) GetSequence() *TopicSequence {
 func (x *TopicCommand) GetIndexTimestamps() bool {
 	if x != nil {
 		return x.IndexTimestamps
+	}
+	return false
+}
+
+func (x *TopicCommand) GetPackTombstones() bool {
+	if x != nil {
+		return x.PackTombstones
 	}
 	return false
 }
@@ -2817,7 +2825,8 @@ var File_topic_proto protoreflect.FileDescriptor
 
 const file_topic_proto_rawDesc = "" +
 	"\n" +
-	"\vtopic.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\xe9\t\n" +
+	"\vtopic.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\x92\n" +
+	"\n" +
 	"\fTopicCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x14\n" +
 	"\x05group\x18\r \x01(\x04R\x05group\x12\x14\n" +
@@ -2850,7 +2859,8 @@ const file_topic_proto_rawDesc = "" +
 	"\arelease\x18\xa0\x01 \x01(\v2\x1b.dc.command.v1.TopicReleaseH\x00R\arelease\x121\n" +
 	"\x06quotas\x18G \x03(\v2\x19.dc.command.v1.TopicQuotaR\x06quotas\x128\n" +
 	"\bsequence\x18( \x01(\v2\x1c.dc.command.v1.TopicSequenceR\bsequence\x12)\n" +
-	"\x10index_timestamps\x18) \x01(\bR\x0findexTimestampsB\x04\n" +
+	"\x10index_timestamps\x18) \x01(\bR\x0findexTimestamps\x12'\n" +
+	"\x0fpack_tombstones\x18* \x01(\bR\x0epackTombstonesB\x04\n" +
 	"\x02opJ\x04\b\x02\x10\r\"&\n" +
 	"\fTopicRelease\x12\x16\n" +
 	"\x06timers\x18\x01 \x03(\fR\x06timers\"i\n" +

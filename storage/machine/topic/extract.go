@@ -22,7 +22,7 @@ func NeededFor(topic uint64) func(k []byte) bool {
 			_, row := splitKey(k)
 			return bytes.HasPrefix(row, delayed)
 		}
-		return k[0] == rowOutbox || k[0] == rowParcel || k[0] == rowInbox
+		return k[0] == rowOutbox || k[0] == rowParcel || k[0] == rowInbox || k[0] == rowDroppedSet
 	}
 }
 

@@ -51,7 +51,9 @@ func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 	case legacy.Version:
 		return legacy.Apply(tx, body)
 	case Version:
-		return (&step{Tx: tx, group: c.Group, topic: c.Topic, indexTimestamps: c.IndexTimestamps}).run(c)
+		s := &step{Tx: tx, group: c.Group, topic: c.Topic}
+		s.indexTimestamps, s.packTombstones = c.IndexTimestamps, c.PackTombstones
+		return s.run(c)
 	}
 	panic(fmt.Sprintf("topic: command version %d, this program knows %d", c.Version, Version))
 }
@@ -65,6 +67,7 @@ type step struct {
 	result command.TopicResult
 
 	indexTimestamps bool // see timestamps.go
+	packTombstones  bool // see tombstones.go
 }
 
 func (s *step) now() uint64 { return uint64(s.Clock()) }

@@ -78,7 +78,8 @@ func (s *step) deliver(c *command.TopicDeliver) error {
 		parcel := &command.TopicCommand{}
 		codec.Decode(c.Parcels[next-first], parcel)
 		// One that is refused has nothing left to do here: what it is about is gone.
-		inner := &step{Tx: s.Tx, group: s.group, topic: parcel.Topic, parcel: true, indexTimestamps: s.indexTimestamps}
+		inner := &step{Tx: s.Tx, group: s.group, topic: parcel.Topic, parcel: true}
+		inner.indexTimestamps, inner.packTombstones = s.indexTimestamps, s.packTombstones
 		result, _ := inner.run(parcel)
 		s.Set(key(rowReceipt, from, next%keptReceipts), result)
 	}

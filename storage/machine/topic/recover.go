@@ -84,7 +84,7 @@ func Topics(rd storage.Reader) map[uint64]*command.TopicSettings {
 		all[topic] = st.Settings
 	}
 	for topic := range all {
-		if _, dropped := rd.Get(key(rowDropped, topic)); dropped {
+		if hasTombstone(rd, topic) {
 			delete(all, topic)
 		}
 	}

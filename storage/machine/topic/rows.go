@@ -12,25 +12,26 @@ import (
 
 // Rows by first byte; numbers in keys are eight bytes, big endian. Small letters are package legacy's.
 const (
-	rowTotals    = 'S' // totals
-	rowTopic     = 'T' // topic: command.TopicState
-	rowDropped   = 'Z' // topic: nothing; its id is never accepted again
-	rowPartition = 'P' // topic, partition: Partition
-	rowIndex     = 'I' // log, number: Mark
-	rowDelayed   = 'D' // topic, number: command.TopicPart
-	rowSeen      = 'N' // topic, seenID or seenProducer, name: seen; or topic, seenSequences, ...: producerSet
-	rowGroup     = 'G' // topic, name: command.TopicGroup
-	rowFlights   = 'F' // topic, consumer group, partition, epoch, page: Flights
-	rowOffset    = 'M' // topic, consumer group, partition: command.TopicOffset
-	rowEpoch     = 'L' // the epoch of the latest coordinator of Kafka's consumer groups
-	rowMember    = 'K' // id: command.KafkaMember
-	rowTimer     = 'W' // time, the key of a row: nothing
-	rowGarbage   = 'X' // number: command.TopicGarbage
-	rowOutbox    = 'O' // group: outbox
-	rowParcel    = 'Q' // group, number: command.TopicCommand
-	rowInbox     = 'H' // group: the number of the next parcel
-	rowReceipt   = 'R' // group, number modulo keptReceipts: command.TopicResult
-	rowFired     = 'V' // the key of the last timer that fired
+	rowTotals     = 'S' // totals
+	rowTopic      = 'T' // topic: command.TopicState
+	rowDropped    = 'Z' // topic: nothing; its id is never accepted again
+	rowDroppedSet = 'Y' // the same from format 0.16 on, as an idset
+	rowPartition  = 'P' // topic, partition: Partition
+	rowIndex      = 'I' // log, number: Mark
+	rowDelayed    = 'D' // topic, number: command.TopicPart
+	rowSeen       = 'N' // topic, seenID or seenProducer, name: seen; or topic, seenSequences, ...: producerSet
+	rowGroup      = 'G' // topic, name: command.TopicGroup
+	rowFlights    = 'F' // topic, consumer group, partition, epoch, page: Flights
+	rowOffset     = 'M' // topic, consumer group, partition: command.TopicOffset
+	rowEpoch      = 'L' // the epoch of the latest coordinator of Kafka's consumer groups
+	rowMember     = 'K' // id: command.KafkaMember
+	rowTimer      = 'W' // time, the key of a row: nothing
+	rowGarbage    = 'X' // number: command.TopicGarbage
+	rowOutbox     = 'O' // group: outbox
+	rowParcel     = 'Q' // group, number: command.TopicCommand
+	rowInbox      = 'H' // group: the number of the next parcel
+	rowReceipt    = 'R' // group, number modulo keptReceipts: command.TopicResult
+	rowFired      = 'V' // the key of the last timer that fired
 )
 
 func key(row byte, numbers ...uint64) []byte {

@@ -292,4 +292,6 @@ func GapsFor(topic uint64, gaps storage.Gaps) (needed storage.Gaps) {
 }
 
 // RecordRow tells whether [TopicIDs] needs a row.
-func RecordRow(k []byte) bool { return k[0] == rowTopic || k[0] == rowPartition || k[0] == rowDropped }
+func RecordRow(k []byte) bool {
+	return k[0] == rowTopic || k[0] == rowPartition || k[0] == rowDropped || k[0] == rowDroppedSet
+}

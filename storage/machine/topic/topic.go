@@ -23,7 +23,7 @@ func State(rd storage.Reader, topic uint64) (*command.TopicState, error) {
 
 // Stored is [State], but also reads a topic that is in the trash.
 func Stored(rd storage.Reader, topic uint64) (*command.TopicState, error) {
-	if _, dropped := rd.Get(key(rowDropped, topic)); dropped {
+	if hasTombstone(rd, topic) {
 		return nil, dc.Errorf(dc.NotFound, "", "", "the topic was dropped")
 	}
 	st := &command.TopicState{}
@@ -221,6 +221,6 @@ func (s *step) destroy(topic uint64, st *command.TopicState) {
 		s.discard(&command.TopicGarbage{DescriptorId: topic})
 	}
 	s.Delete(key(rowTopic, topic))
-	s.Set(key(rowDropped, topic), nil)
+	s.setTombstone(topic)
 	s.Emit(Changed{topic})
 }

@@ -120,6 +120,7 @@ var Topic = Table{kinds: []kind{
 	{'S', "totals", restored, ""},
 	{'T', "topics and their settings", restored, ""},
 	{'Z', "ids of dropped topics", restored, ""},
+	{'Y', "ids of dropped topics, as bits", restored, ""},
 	{'P', "partitions", restored, ""},
 	{'I', "the index of segments", restored, ""},
 	{'D', "delayed messages", restored, ""},
