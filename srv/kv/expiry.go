@@ -97,20 +97,20 @@ func (t *term) viewCurrent(
 }
 
 // markTime comes before a table's revision is handed out. A read as of that revision must lack what has expired by now.
-func (s *Service) markTime(ctx context.Context, r *dcpb.KVStatRequest) error {
-	t, err := s.admitTerm(ctx, "kv.stat", r.Header)
+func (s *Service) markTime(ctx context.Context, op string, h *dcpb.Header, table uint64) error {
+	t, err := s.admitTerm(ctx, op, h)
 	if err != nil {
 		return err
 	}
 	nowMs, lags := t.anyDue()
 	if lags {
 		err = t.r.Local(func(rd storage.Reader) error {
-			lags = kv.HistoryLagsBehind(rd, r.Table, nowMs)
+			lags = kv.HistoryLagsBehind(rd, table, nowMs)
 			return nil
 		})
 	}
 	if err == nil && lags {
-		_, err = t.do(ctx, &command.KVAdvance{Table: r.Table})
+		_, err = t.do(ctx, &command.KVAdvance{Table: table})
 	}
 	return err
 }

@@ -100,6 +100,11 @@ var waysToARow = map[string]func(s spread){
 			s.is("keys", s.scanned(client.KVScan{At: st.Revision}), "alive")
 		}
 	},
+	"scan that goes on under another leader": func(s spread) {
+		var progress client.KVScanProgress
+		s.is("keys", s.scanned(client.KVScan{Progress: &progress}), "alive")
+		s.is("later keys", s.scanned(client.KVScan{At: progress.At, After: "alive"}), "")
+	},
 	"look up": func(s spread) { s.is("keys", s.scanned(client.KVScan{Index: "id", Value: "1"}), "") },
 	"search": func(s spread) {
 		hits, err := s.Search(s.ctx, s.table, client.KVSearch{Index: "text", Query: "secret", Limit: 10})
@@ -183,12 +188,13 @@ var waysToARow = map[string]func(s spread){
 }
 
 func TestAnExpiredRowIsAbsentBeforeItIsSwept(t *testing.T) {
+	layouts := []string{"one group", "one group with history", "two groups", "two groups with history"}
 	for name, way := range waysToARow {
-		for _, layout := range []string{"one group", "two groups", "two groups with history"} {
+		for _, layout := range layouts {
 			t.Run(name+"/"+layout, func(t *testing.T) {
 				inWorld(t, 2, func(s spread) {
 					s.must(s.Configure(s.ctx, s.table, client.KVSettings{Versions: 3}))
-					if layout != "one group" {
+					if strings.HasPrefix(layout, "two") {
 						s.must(s.Split(s.ctx, s.table, "m"), s.Move(s.ctx, s.table, "m", home+1))
 					}
 					if strings.HasSuffix(layout, "history") {
@@ -351,5 +357,22 @@ func TestOneTablesExpiredRowsDoNotDelayTheRemovalOfAnothers(t *testing.T) {
 		s.must(s.Remove(s.ctx, s.table, "d", true)) // it waits for the sweep
 		synctest.Wait()
 		s.is("records that are left", len(s.w.Records("rx")), 0)
+	})
+}
+
+func TestADroppedTableLeavesNothingInTheIndexOfExpiries(t *testing.T) {
+	inWorld(t, 1, func(s spread) {
+		s.must(s.SetTableTTL(s.ctx, s.table, 1000*time.Hour), s.put("alone", "v"))
+		s.stat() // loads pack their rows from now on
+		batch := make([]client.KVPair, 3000)
+		for i := range batch {
+			batch[i].Key = rowName(i)
+		}
+		_, err := s.Load(s.ctx, s.table, batch)
+		s.must(err)
+		s.is("there are packs", len(s.w.Records("p")) > 0, true)
+		s.must(s.DropTable(s.ctx, s.table, false))
+		time.Sleep(time.Minute)
+		s.is("records that are left", len(s.w.Records("rpx")), 0)
 	})
 }

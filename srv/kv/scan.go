@@ -34,6 +34,11 @@ func (s *Service) Scan(r *dcpb.KVScanRequest, out grpc.ServerStreamingServer[dcp
 	if r.TablePerm, err = s.tablePerm(out.Context(), r.Header, r.Table, r.TablePerm); err != nil {
 		return err
 	}
+	if r.At == 0 && r.Lookup == nil { // after the loss of this leader, the scan goes on as of the revision that it gets
+		if err := s.markTime(out.Context(), op, r.Header, r.Table); err != nil {
+			return err
+		}
+	}
 	return s.viewSettled(out.Context(), scanRead(op, r), func(rd kv.Rows, open *kv.Table) error {
 		part, err := partOf(open, op, r.Spans)
 		if err != nil {

@@ -112,7 +112,7 @@ func (s *Service) viewStat(ctx context.Context, r *dcpb.KVStatRequest, fn func(k
 	const op = "kv.stat"
 	var failed error
 	if r.Settled {
-		if err := s.markTime(ctx, r); err != nil {
+		if err := s.markTime(ctx, op, r.Header, r.Table); err != nil {
 			return err
 		}
 		read := wideRead{op: op, header: r.Header, table: r.Table, wanted: anyKey, keys: noKeys}

@@ -8,7 +8,11 @@ import (
 	"missingos/storage/command"
 )
 
-const sweepRows = 512 // removed by one command
+// What one command removes, and reads for that.
+const (
+	sweepRows  = 512
+	sweepBytes = 8 * dc.MiB
+)
 
 // Dropped is emitted when a table is dropped.
 type Dropped struct{ Table uint64 }
@@ -63,16 +67,21 @@ func (a applier) sweep(c *command.KVSweep) (*command.KVResult, error) {
 	var spans []storage.Span
 	kinds := []byte{rowRow, rowUndo, rowMark, rowVersion, rowRemoved, rowLent, rowPack}
 	for _, kind := range append(kinds, indexKinds...) {
-		spans = append(spans, keysUnder(retag(kind, tablePrefix(c.Table))))
+		span := under(retag(kind, tablePrefix(c.Table)))
+		span.KeysOnly = a.nowMs == 0 || kind != rowRow && kind != rowPack
+		spans = append(spans, span)
 	}
-	var keys [][]byte
+	var keys, expiries [][]byte
 	more := false
+	size := 0
 	stored := a.tx.Tx // packs go as wholes
-	for k := range walk(stored, spans, t.Cursor) {
-		if more = len(keys) == sweepRows; more {
+	for k, v := range walk(stored, spans, t.Cursor) {
+		if more = len(keys)+len(expiries) >= sweepRows || size > sweepBytes; more {
 			break
 		}
-		keys = append(keys, bytes.Clone(k))
+		if keys = append(keys, bytes.Clone(k)); a.nowMs != 0 && (k[0] == rowRow || k[0] == rowPack) {
+			expiries, size = appendExpiries(expiries, c.Table, k, v), size+len(v)
+		}
 	}
 	if !more {
 		for k := range a.tx.Scan(keysUnder(rangeKey(c.Table, nil))) {
@@ -84,9 +93,27 @@ func (a applier) sweep(c *command.KVSweep) (*command.KVResult, error) {
 	} else if a.version > 1 { // or each command would pass over all that those before it have deleted
 		t.Cursor = keys[len(keys)-1]
 	}
-	for _, k := range keys {
+	for _, k := range append(keys, expiries...) {
 		stored.Delete(k)
 	}
 	a.tx.Set(tableKey(c.Table), encode(t))
 	return &command.KVResult{More: more}, nil
+}
+
+// appendExpiries appends the entries that a stored row, or the rows of a pack, have in the index of expiries.
+func appendExpiries(entries [][]byte, table uint64, record, value []byte) [][]byte {
+	add := func(stored, row []byte) {
+		if atMs := decodeRow(row).ExpiresMs; atMs != 0 {
+			entries = append(entries, expiryKey(atMs, table, pathOf(stored)))
+		}
+	}
+	if record[0] == rowRow {
+		add(record, value)
+		return entries
+	}
+	p := pack{record, value}
+	for row := range p.rows() {
+		add(p.appendKey(nil, row), p.appendRow(nil, row))
+	}
+	return entries
 }

@@ -119,7 +119,7 @@ func (a applier) expire(c *command.KVExpire) (*command.KVResult, error) {
 			flush()
 			s, _ = a.stage("kv.expire", table)
 		}
-		if s == nil { // dropped: the sweep does not know of these
+		if s == nil { // dropped, and not swept yet or before format 0.16
 			a.tx.Delete(k)
 			continue
 		}
