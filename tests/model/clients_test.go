@@ -147,7 +147,7 @@ func (w *world) start() []workload {
 	if w.codes() {
 		all = append(all, startCoding(w))
 	}
-	return append(all, startVolume(w), startResidents(w), startMappings(w), startDatasets(w))
+	return append(all, startVolume(w), startResidents(w), startMappings(w), startDatasets(w), startExpiry(w))
 }
 
 // note adds a line to the history of a subject.

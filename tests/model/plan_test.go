@@ -10,7 +10,7 @@ import (
 	"missingos/tests/internal/daemons"
 )
 
-// A feature is something that a run may or may not use. Files, rows, appends, modes, an exclusive volume,
+// A feature is something that a run may or may not use. Files, rows, expiry, appends, modes, an exclusive volume,
 // long-lived descriptors, cached datasets, SSH and a rolling restart are in every run.
 type feature string
 

@@ -20,7 +20,7 @@ import (
 
 // The tables whose ranges move, and where they are split.
 var (
-	movedTables = []string{"rows", "appends", "left", "right"}
+	movedTables = []string{"rows", "appends", "left", "right", "expiry"}
 	splitKeys   = []string{"h", "r"}
 )
 

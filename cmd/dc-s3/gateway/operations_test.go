@@ -285,3 +285,13 @@ func FuzzIdentify(f *testing.F) {
 		}
 	})
 }
+
+func TestAPresignedURLEndsOnTime(t *testing.T) {
+	r := newRig(t)
+	r.equal(r.presigned("PUT", "/k", "abc").Code, "200")
+	req, err := http.NewRequest("GET", "https://"+r.address+"/bucket/k", http.NoBody)
+	r.must(err)
+	brief := signer.PreSignV4(*req, r.key.ID, r.key.Secret, "", region, 1)
+	time.Sleep(2 * time.Second) // the signature has whole seconds
+	r.equal(r.send(brief).Code, "AccessDenied")
+}
