@@ -159,6 +159,7 @@ func (d *Driver) enter(p *Process) {
 func (d *Driver) leave(p *Process) {
 	p.announce(func(e Extension) func(*Process) { return e.Ended })
 	d.cfg.Spans.EndTask(p.trace)
+	d.images.Cache().Drop(&p.images)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	delete(d.live, p.name)

@@ -48,7 +48,7 @@ func (p *Process) bundle(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("image %s: %w", t.Spec.Image, err)
 	}
-	img, err := d.images.GetMapped(ctx, data, name, t.Owner.Uid, p.RootID)
+	img, err := d.images.GetHeld(ctx, &p.images, data, name, t.Owner.Uid, p.RootID)
 	if err == nil {
 		err = p.becomeUser(img)
 	}

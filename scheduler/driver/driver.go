@@ -67,6 +67,10 @@ type Config struct {
 	DefaultDevices []string
 	// NestedContainers lets tasks without an image make user namespaces.
 	NestedContainers bool
+	// ReserveBytes of Dir's filesystem are left free by images. The default is dc.ImageReserve.
+	ReserveBytes int64
+	// ReleaseSpace has the node's caches, [Driver.ImageCache] among them, give way until enough is true. Optional.
+	ReleaseSpace func(enough func() bool)
 	// NoSandbox runs tasks as an ordinary user's daemon does.
 	NoSandbox bool
 	Log       *slog.Logger

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/scheduler/driver/internal/unpacked"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
@@ -36,6 +37,7 @@ type Process struct {
 	trace     *span.Task
 	adopted   bool
 	links     []diskLink
+	images    unpacked.Holder
 
 	started, done, wrote chan struct{}
 	pid, cpuMicros       atomic.Int64

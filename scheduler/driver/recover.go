@@ -69,6 +69,7 @@ func (d *Driver) Recover() (adopted []*Process) {
 			p.undoStops()
 			adopted = append(adopted, p)
 		}
+		p.holdImages()
 		p.follow()
 		delete(inGroups, p.Group.name())
 	}
@@ -80,6 +81,7 @@ func (d *Driver) Recover() (adopted []*Process) {
 		}
 		p.follow()
 	}
+	d.startImageCache()
 	return adopted
 }
 

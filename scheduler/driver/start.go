@@ -130,6 +130,7 @@ func (d *Driver) Start(ctx context.Context, t *Task) (*Process, error) {
 	if err != nil {
 		p.Group.destroy()
 		d.disks.Leave(ctx, p.name)
+		d.images.Cache().Drop(&p.images)
 		return nil, err
 	}
 	return p, nil

@@ -87,7 +87,7 @@ func (p *Process) unpackForStep(ctx context.Context, name string) (*image.Image,
 	if p.HasRange() {
 		owner = p.RootID
 	}
-	img, err := p.driver.images.GetMapped(ctx, data, name, t.Owner.Uid, owner)
+	img, err := p.driver.images.GetHeld(ctx, &p.images, data, name, t.Owner.Uid, owner)
 	if err != nil {
 		return nil, err
 	}

@@ -155,6 +155,7 @@ func TestAStepKeepsItsImageAndLeavesNoChanges(t *testing.T) {
 		}
 		prune := func() { r.check(r.Prune(time.Now().Add(48*time.Hour), func(string) bool { return true })) }
 		images, changes := r.cfg.Dir+"/"+imagesDir, p.path(shim.BundleDir)
+		r.ImageCache().Release(func() bool { return false })
 		if prune(); count(images) != 1 || count(changes) != 1 {
 			r.Fatalf("a running step has %d images and %d layers", count(images), count(changes))
 		}

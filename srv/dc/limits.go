@@ -113,7 +113,7 @@ const (
 	MaxEndedTasks    = 1000               // whose directories a node keeps
 	MaxImageBytes    = 64 * GiB           // unpacked
 	MaxImageNames    = 2_000_000          // in one layer
-	ImageReserve     = 2 * GiB            // of a node's disk, which images leave free
+	ImageReserve     = 2 * GiB            // what images leave free if they have a filesystem of their own
 	JobAge           = 7 * 24 * time.Hour // the default: how long an ended job is kept
 	TaskFilesAge     = time.Hour          // how long the working directory of an ended task is
 	JobRestartLease  = 30 * time.Second   // of a node whose daemon has ended and left its tasks to the next

@@ -1,9 +1,11 @@
 package metrics
 
 import (
+	"cmp"
 	"fmt"
 
 	"missingos/srv/dc"
+	"missingos/srv/dcpb"
 	"missingos/storage/block"
 )
 
@@ -54,6 +56,16 @@ func (ob *observer) disks(o *observation) {
 	}
 }
 
+// spaceAlert is an alert about the node's own drive, which names what takes its space.
+func (ob *observer) spaceAlert(severity Severity, name, problem string) *dcpb.MetricsAlert {
+	users, action := ob.env.SpaceUsage.Describe()
+	if users != "" {
+		problem += "; " + users
+	}
+	action = cmp.Or(action, "delete files, rows or messages")
+	return alert(severity, name, ob.env.Name, problem, action+"; or enlarge the disk, or add a node")
+}
+
 // checkStores checks the room for blocks on all disks together. That ends before the node is full.
 func (ob *observer) checkStores(o *observation, disks []block.DiskStatus) {
 	var taking int
@@ -71,7 +83,13 @@ func (ob *observer) checkStores(o *observation, disks []block.DiskStatus) {
 	switch {
 	case taking == 0 || ob.env.Disk().Shortage != "": // those have alerts of their own
 	case mostFree <= dc.MaxBlockBytes:
-		ob.raise(o, 0, alert(Critical, "store-full", ob.env.Name, problem+", and there is no space for more", action))
+		problem += ", and there is no space for more"
+		if limit == 0 || limit-used > dc.MaxBlockBytes*int64(taking) { // a drive is full, and perhaps not of blocks
+			if users, first := ob.env.SpaceUsage.Describe(); users != "" {
+				problem, action = problem+"; on the node's own drive, "+users, first+"; or add a disk or a node"
+			}
+		}
+		ob.raise(o, 0, alert(Critical, "store-full", ob.env.Name, problem, action))
 	case isFilling(used, limit):
 		ob.raise(o, 0, alert(Warning, "store-filling", ob.env.Name, problem, action))
 	}

@@ -27,8 +27,8 @@ func (n *Node) newEnv() *tree.Env {
 				Free: now.free.bytes, Total: now.totalBytes, Reserve: now.reserve.bytes, Shortage: now.shortage,
 			}
 		},
-		BlockCache: n.space.cache,
-		Formats:    n.formats(), Format012: n.formats().Gate(dc.Format012), Format013: n.formats().Gate(dc.Format013),
+		BlockCache: n.space.cache, Caches: &n.space.caches, SpaceUsage: n.space.usage,
+		Formats: n.formats(), Format012: n.formats().Gate(dc.Format012), Format013: n.formats().Gate(dc.Format013),
 		Gate: n.directory.gate, VersionsKnown: n.directory.versionsKnown,
 		Authorize: n.auth.Authorize, Auth: n.auth, Audit: n.trees.audit,
 		Client: n.client, Meta: n.meta, HealthReader: n.healthReader,

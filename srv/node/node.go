@@ -259,6 +259,7 @@ func (n *Node) serve(ctx context.Context, lis net.Listener) error {
 	n.loops.Go(func() { n.register(ctx) })
 	n.loops.Go(func() { n.format.resolve(ctx, n.meta.FormatVersion) })
 	n.loops.Go(func() { n.space.watch(ctx) })
+	n.loops.Go(func() { n.space.usage.Run(ctx) })
 	n.loops.Go(func() { n.discardOutdatedStates(ctx) })
 	n.loops.Go(func() { n.compare(ctx) })
 	n.loops.Go(func() { n.scrubReplicas(ctx) })

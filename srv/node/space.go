@@ -17,6 +17,7 @@ import (
 	"missingos/srv/dc/reserve"
 	"missingos/srv/dc/unattended"
 	"missingos/srv/internal/blockcache"
+	"missingos/srv/internal/nodespace"
 )
 
 const (
@@ -38,7 +39,7 @@ const (
 )
 
 var (
-	// uncached is what a write deletes cached blocks to have free, at most a little more than the reserve.
+	// uncached is what a write deletes cached files to have free, at most a little more than the reserve.
 	uncached = amount{bytes: 256 * dc.MiB, inodes: mostInodeReserve}
 	// working is what the ballast is released to keep free, at most half of the reserve.
 	working = amount{bytes: reserve.WorkingBytes, inodes: 48}
@@ -154,6 +155,8 @@ type space struct {
 	reserve uint64 // bytes; 0: the default
 	log     *slog.Logger
 	cache   *blockcache.Cache
+	caches  nodespace.Caches // with that one
+	usage   *nodespace.Usage
 
 	state    atomic.Pointer[spaceState]
 	measured atomic.Int64             // when, Unix nanoseconds
@@ -167,28 +170,29 @@ type space struct {
 func newSpace(dir, name string, reserve uint64, log *slog.Logger) (*space, error) {
 	s := &space{dir: dir, name: name, reserve: reserve, log: log, ballast: openBallast(dir)}
 	s.state.Store(&spaceState{})
-	s.cache = blockcache.New(dir)
+	s.cache, s.usage = blockcache.New(dir), nodespace.NewUsage(dir, &s.caches)
+	s.caches.Add(s.cache)
 	s.releaseCache(disk.margin) // it has not been counted yet
 	return s, s.measure(true)
 }
 
-// releaseCache deletes cached blocks until the wanted amount is free, or none is left.
+// releaseCache deletes cached files until the wanted amount is free, or none is left.
 func (s *space) releaseCache(wanted func(disk) amount) {
-	s.cache.Release(func() bool {
+	s.caches.Release(func() bool {
 		d, err := measureDisk(s.dir, s.reserve)
 		return err != nil || !d.free.lacks(wanted(d))
 	})
 }
 
-// look measures the disk, and counts the cache of blocks as free. That shrinks by itself long before the reserve, but
+// look measures the disk, and counts the caches as free. They shrink by themselves before the reserve, but
 // another program can fill the disk with one call. What the next writes need is then released at once.
 func (s *space) look() (disk, error) {
 	urgent := func(d disk) amount { return d.margin().atMost(uncached, 1) }
-	bytes, files := s.cache.Reclaimable() // first, or a file that is deleted in between would be missing from both
+	bytes, files := s.caches.Reclaimable() // first, or a file that is deleted in between would be missing from both
 	d, err := measureDisk(s.dir, s.reserve)
 	if err == nil && d.free.lacks(urgent(d)) {
 		s.releaseCache(urgent)
-		bytes, files = s.cache.Reclaimable()
+		bytes, files = s.caches.Reclaimable()
 		d, err = measureDisk(s.dir, s.reserve)
 	}
 	if !d.needsBallast() {
@@ -202,7 +206,7 @@ func (s *space) measure(release bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.measured.Store(time.Now().UnixNano())
-	s.cache.CheckSpace()
+	s.caches.CheckSpace()
 	d, err := s.look()
 	for release && err == nil && d.needsBallast() && s.ballast.release() {
 		d, err = measureDisk(s.dir, s.reserve)
@@ -262,7 +266,7 @@ func (s *space) makeRoom() error {
 	return nil
 }
 
-// release deletes cached blocks and ballast until so many bytes are free, or none is left.
+// release deletes cached files and ballast until so many bytes are free, or none is left.
 func (s *space) release(freeBytes int64) {
 	s.releaseCache(func(disk) amount { return amount{bytes: uint64(max(freeBytes, 0))} })
 	s.mu.Lock()
@@ -296,7 +300,7 @@ func (s *space) sizes() (free, total uint64) {
 
 // releasableBytes is what release can free.
 func (s *space) releasableBytes() int64 {
-	cached, _ := s.cache.Reclaimable()
+	cached, _ := s.caches.Reclaimable()
 	return int64(s.state.Load().ballast.bytes) + cached
 }
 

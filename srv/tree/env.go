@@ -18,6 +18,7 @@ import (
 	"missingos/srv/dcpb"
 	"missingos/srv/guard"
 	"missingos/srv/internal/blockcache"
+	"missingos/srv/internal/nodespace"
 	"missingos/srv/replica"
 )
 
@@ -57,6 +58,10 @@ type Env struct {
 	Disk func() Disk
 	// BlockCache is started and closed by /dc/data. The node takes its space back when needed, so that counts as free.
 	BlockCache *blockcache.Cache
+	// Caches has that one, and takes the others that are to count as free and to give way.
+	Caches *nodespace.Caches
+	// SpaceUsage says what takes the rest of the space.
+	SpaceUsage *nodespace.Usage
 	// Formats must allow the format of a release before anything that the release before it cannot safely ignore is
 	// proposed, sent or stored. Trees read it through [Env.Gates].
 	Formats dc.Formats

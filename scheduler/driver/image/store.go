@@ -16,12 +16,12 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"sync"
 	"time"
 
 	oci "github.com/opencontainers/image-spec/specs-go/v1"
 	"golang.org/x/sys/unix"
 
+	"missingos/scheduler/driver/internal/unpacked"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -41,24 +41,22 @@ type Image struct {
 }
 
 // A Store keeps images. It is safe for concurrent use.
-type Store struct {
-	dir string
-
-	mu   sync.Mutex
-	busy map[string]chan struct{} // closed when who unpacks or removes it is done
-}
+type Store struct{ cache *unpacked.Cache }
 
 const (
 	rootDir    = "root"
-	configFile = "config" // written last
-	format     = 4        // of what is unpacked; images of another are unpacked again
+	configFile = unpacked.WholeFile
+	format     = 4 // of what is unpacked; images of another are unpacked again
 	keepUnused = 24 * time.Hour
 )
 
 var errNoTags = errors.New("only an OCI layout has tags, and this is a root directory or a tar of one")
 
 // NewStore makes one in dir.
-func NewStore(dir string) *Store { return &Store{dir: dir, busy: map[string]chan struct{}{}} }
+func NewStore(dir string) *Store { return &Store{unpacked.New(dir)} }
+
+// Cache is for package driver, which tells it what tasks use and how much space the node needs.
+func (s *Store) Cache() *unpacked.Cache { return s.cache }
 
 // Get gives the image at name, which may end in :TAG or @DIGEST, as it is now.
 // Users share none: what one could read proves nothing of another.
@@ -68,6 +66,13 @@ func (s *Store) Get(ctx context.Context, from fs.FS, name string, uid uint32) (*
 
 // GetMapped is Get for a user namespace in which uid and gid 0 are the host's rootID, which then owns root's files.
 func (s *Store) GetMapped(ctx context.Context, from fs.FS, name string, uid, rootID uint32) (*Image, error) {
+	return s.GetHeld(ctx, nil, from, name, uid, rootID)
+}
+
+// GetHeld is GetMapped for package driver. The image stays until the holder is dropped.
+func (s *Store) GetHeld(
+	ctx context.Context, holder *unpacked.Holder, from fs.FS, name string, uid, rootID uint32,
+) (*Image, error) {
 	name, reference := jobspec.SplitImage(name, func(name string) bool {
 		_, err := fs.Stat(from, name)
 		return !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, dc.NotFound)
@@ -79,29 +84,34 @@ func (s *Store) GetMapped(ctx context.Context, from fs.FS, name string, uid, roo
 	if rootID != 0 {
 		key = fmt.Sprint(key, "-", rootID)
 	}
-	for wait := s.claim(key); wait != nil; wait = s.claim(key) {
-		select {
-		case <-wait:
-		case <-ctx.Done():
-			return nil, ctx.Err()
+	img := &Image{}
+	err = s.cache.Use(ctx, key, holder, func(dir string, held bool) (bool, error) {
+		img.Root = filepath.Join(dir, rootDir)
+		if err := readJSON(os.DirFS(dir), configFile, img); err == nil {
+			return false, os.Chtimes(dir, time.Time{}, time.Now())
+		} else if held && !errors.Is(err, fs.ErrNotExist) {
+			return false, fmt.Errorf("a task is using the node's copy, which cannot be read: %w", err)
 		}
-	}
-	defer s.release(key)
-	dir := filepath.Join(s.dir, key)
-	img := &Image{Root: filepath.Join(dir, rootDir)}
-	if readJSON(os.DirFS(dir), configFile, img) == nil {
-		return img, os.Chtimes(dir, time.Time{}, time.Now())
-	}
-	if err := errors.Join(os.RemoveAll(dir), os.MkdirAll(dir, 0o700)); err != nil {
+		if err := errors.Join(os.RemoveAll(dir), os.MkdirAll(dir, 0o700)); err != nil {
+			return false, err
+		}
+		mayWrite := func(bytes int64) error { return cmp.Or(ctx.Err(), s.cache.MakeRoom(bytes)) }
+		err := img.unpack(mayWrite, from, name, reference, rootID)
+		if err == nil && rootID != 0 {
+			err = replaceRoot(img.Root, int(rootID))
+		}
+		if err = cmp.Or(err, img.checkAccounts()); err == nil {
+			err = img.commit(dir)
+		}
+		if err != nil {
+			return false, errors.Join(err, os.RemoveAll(dir))
+		}
+		return true, nil
+	})
+	if err != nil {
 		return nil, err
 	}
-	if err = img.unpack(ctx, from, name, reference, rootID); err == nil && rootID != 0 {
-		err = replaceRoot(img.Root, int(rootID))
-	}
-	if err = cmp.Or(err, img.checkAccounts()); err != nil {
-		return nil, errors.Join(err, os.RemoveAll(dir))
-	}
-	return img, img.commit(dir)
+	return img, nil
 }
 
 // replaceRoot gives the host's ids to the directories that no layer lists: see hostID.
@@ -117,24 +127,6 @@ func replaceRoot(tree string, rootID int) error {
 		}
 		return os.Lchown(name, uid, gid)
 	})
-}
-
-// claim gives nil if the key is the caller's now, and else what to wait for.
-func (s *Store) claim(key string) <-chan struct{} {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	wait := s.busy[key]
-	if wait == nil {
-		s.busy[key] = make(chan struct{})
-	}
-	return wait
-}
-
-func (s *Store) release(key string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	close(s.busy[key])
-	delete(s.busy, key)
 }
 
 // fingerprint changes when the image does. Of a layout the index says all.
@@ -161,12 +153,12 @@ func fingerprint(from fs.FS, name, reference string, uid uint32) (string, error)
 	return fmt.Sprintf("%x", sum.Sum(nil)[:16]), err
 }
 
-func (img *Image) unpack(ctx context.Context, from fs.FS, name, reference string, rootID uint32) error {
+func (img *Image) unpack(mayWrite func(bytes int64) error, from fs.FS, name, reference string, rootID uint32) error {
 	info, err := fs.Stat(from, name)
 	if err != nil {
 		return err
 	}
-	u := &unpacker{root: img.Root, left: dc.MaxImageBytes, written: map[[sha256.Size]byte]bool{}, ended: ctx.Err}
+	u := &unpacker{root: img.Root, left: dc.MaxImageBytes, written: map[[sha256.Size]byte]bool{}, mayWrite: mayWrite}
 	u.rootID = rootID
 	switch err := errors.Join(os.Mkdir(u.root, 0o755), os.Chmod(u.root, 0o755)); {
 	case err != nil:
@@ -197,7 +189,7 @@ func (img *Image) unpack(ctx context.Context, from fs.FS, name, reference string
 	if err := os.Rename(u.root, u.root+".layout"); err != nil {
 		return err
 	}
-	return errors.Join(img.unpack(ctx, files, ".", reference, rootID), os.RemoveAll(u.root+".layout"))
+	return errors.Join(img.unpack(mayWrite, files, ".", reference, rootID), os.RemoveAll(u.root+".layout"))
 }
 
 // commit marks the image as whole, also after a power cut.
@@ -213,18 +205,7 @@ func (img *Image) commit(dir string) error {
 	return json.NewEncoder(f).Encode(img)
 }
 
-// Prune removes images that have not been asked for in a day, but for those whose roots are used.
+// Prune removes images that have not been asked for or held in a day, but for those whose roots are used.
 func (s *Store) Prune(now time.Time, used map[string]bool) (err error) {
-	entries, _ := os.ReadDir(s.dir)
-	for _, e := range entries {
-		dir := filepath.Join(s.dir, e.Name())
-		if used[filepath.Join(dir, rootDir)] || s.claim(e.Name()) != nil {
-			continue
-		}
-		if info, gone := os.Stat(dir); gone == nil && now.Sub(info.ModTime()) > keepUnused {
-			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, configFile)), os.RemoveAll(dir))
-		}
-		s.release(e.Name())
-	}
-	return err
+	return s.cache.Prune(now.Add(-keepUnused), func(dir string) bool { return used[filepath.Join(dir, rootDir)] })
 }

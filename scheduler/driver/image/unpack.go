@@ -25,11 +25,11 @@ import (
 
 // An unpacker writes below a root that nobody else can reach.
 type unpacker struct {
-	root    string
-	rootID  uint32                     // see hostID
-	left    int64                      // bytes
-	written map[[sha256.Size]byte]bool // sums of the paths of this layer, which its whiteouts spare
-	ended   func() error               // of the caller's context
+	root     string
+	rootID   uint32                     // see hostID
+	left     int64                      // bytes
+	written  map[[sha256.Size]byte]bool // sums of the paths of this layer, which its whiteouts spare
+	mayWrite func(bytes int64) error    // fails if the caller has gone, or the node has no space
 }
 
 const (
@@ -136,7 +136,7 @@ func (u *unpacker) entry(h *tar.Header, content io.Reader) error {
 	if len(h.Name) > unix.PathMax || len(h.Linkname) > unix.PathMax || len(u.written) > dc.MaxImageNames {
 		return fmt.Errorf("%.80s: a name is too long, or a layer has more than %d (MaxImageNames)", h.Name, dc.MaxImageNames)
 	}
-	if err := u.mayGoOn(); err != nil {
+	if err := u.mayWrite(min(h.Size, stepBytes) + entryBytes); err != nil {
 		return err
 	}
 	u.left -= h.Size + entryBytes
@@ -243,16 +243,8 @@ func (u *unpacker) fill(f *os.File, content io.Reader, size int64) error {
 		if _, err := io.CopyN(f, content, min(size, stepBytes)); err != nil || size <= stepBytes {
 			return err
 		}
-		if err := u.mayGoOn(); err != nil {
+		if err := u.mayWrite(min(size-stepBytes, stepBytes)); err != nil {
 			return err
 		}
 	}
-}
-
-// mayGoOn keeps images from filling the disk that the node's logs and shards are on.
-func (u *unpacker) mayGoOn() error {
-	if disk := (unix.Statfs_t{}); unix.Statfs(u.root, &disk) == nil && int64(disk.Bavail)*int64(disk.Bsize) < dc.ImageReserve {
-		return fmt.Errorf("the node's disk has less than %d GiB free (ImageReserve)", dc.ImageReserve/dc.GiB)
-	}
-	return u.ended()
 }

@@ -20,7 +20,7 @@ const (
 	defaultShare = 10 // of the filesystem's bytes
 	spareShare   = 16 // of its bytes stay free above the reserve
 	inodeShare   = 4  // of its inodes stay free
-	// workBytes stay free as well, since images are unpacked and mapped pages copied only with 2 and 4 GiB free.
+	// workBytes stay free as well, since mapped pages are copied only with so much free, and images should go last.
 	workBytes = 4 * dc.GiB
 
 	// Eviction lists buckets until it has sampleFiles, and then deletes one in victimShare of those.

@@ -33,6 +33,7 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 	if err != nil {
 		return tree.Parts{}, err
 	}
+	env.SpaceUsage.Know("blocks", func() int64 { return store.Disks()[0].Bytes })
 	cfg := client.DataConfig{
 		Nodes: env.Writable, Worker: env.Worker,
 		SyncDisks: func(ctx context.Context, top file.Ino) error { return disksync.Below(ctx, env, top) },

@@ -49,7 +49,7 @@ func (b *set) openDisks(env *tree.Env) (*block.Set, error) {
 			Full:     func() bool { return env.Disk().Shortage != "" },
 			Compress: func() bool { return true },
 			CachedBytes: func() int64 {
-				bytes, _ := env.BlockCache.Reclaimable()
+				bytes, _ := env.Caches.Reclaimable()
 				return bytes
 			},
 		},

@@ -107,6 +107,7 @@ func (b *set) volumeFiles(env *tree.Env) job.Files {
 func (b *set) newDriver(env *tree.Env) (*driver.Driver, error) {
 	cfg := driver.Config{Dir: env.Dir, Shim: b.core.Shim, Log: env.Log, Spans: env.Spans, Cgroup: b.settings.TaskCgroup}
 	cfg.Users = env.Auth
+	cfg.ReserveBytes, cfg.ReleaseSpace = int64(env.Disk().Reserve), env.Caches.Release
 	cfg.CDIDirs, cfg.DefaultDevices = splitList(b.settings.CDIDirs), splitList(b.settings.DefaultDevices)
 	cfg.NestedContainers = b.settings.NestedContainers
 	cfg.Data = func(ctx context.Context, _ *work.Owner) fs.FS {
@@ -132,7 +133,12 @@ func (b *set) newDriver(env *tree.Env) (*driver.Driver, error) {
 			return served, nil
 		}
 	}
-	return driver.New(cfg)
+	d, err := driver.New(cfg)
+	if err == nil {
+		env.Caches.Add(d.ImageCache())
+		env.SpaceUsage.Know("images", d.ImageCache().HeldBytes)
+	}
+	return d, err
 }
 
 // StoredVolumes is [driver.StoredVolumes], for a recovery, in which no tree may be open.

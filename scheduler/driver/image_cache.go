@@ -1,0 +1,31 @@
+package driver
+
+import (
+	"path/filepath"
+
+	"missingos/scheduler/driver/internal/unpacked"
+)
+
+// This file tells the cache of unpacked images what tasks use (docs/design/space.md#caches).
+
+// ImageCache returns the unpacked images as a cache of the node. It gives up nothing before Recover.
+func (d *Driver) ImageCache() *unpacked.Cache { return d.images.Cache() }
+
+// startImageCache follows the adoption of all tasks.
+func (d *Driver) startImageCache() {
+	d.ImageCache().Start(unpacked.Drive{ReserveBytes: d.cfg.ReserveBytes, Release: d.cfg.ReleaseSpace})
+	d.follows.Go(func() { d.ImageCache().Run(d.closing) })
+}
+
+// holdImages keeps the images of a task that an earlier daemon has started.
+func (p *Process) holdImages() {
+	roots := p.stepImages()
+	if p.Image != "" {
+		roots = append(roots, p.Image)
+	}
+	for _, root := range roots {
+		if root != "" {
+			p.driver.ImageCache().Hold(filepath.Base(filepath.Dir(root)), &p.images)
+		}
+	}
+}
