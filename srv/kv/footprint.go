@@ -110,7 +110,7 @@ func footprintOf(op proto.Message) (f footprint) {
 	case *command.KVAdvance, *command.KVJoin, *command.KVTold, *command.KVPurge, *command.KVSettle:
 		f.version, f.frees = 2, true
 	case *command.KVFinish, *command.KVResolve, *command.KVSweep, *command.KVHolders, *command.KVUniqueStep,
-		*command.KVRemovedStep:
+		*command.KVRemovedStep, *command.KVFold:
 		f.frees = true
 	case *command.KVSetTable:
 		f.frees = c.Safeguards != nil

@@ -27,6 +27,9 @@ const (
 	sweepPause = 5 * time.Millisecond // between commands that remove records: room for what users wait for
 	// lendPatience is how long an intent is left to the request that made it.
 	lendPatience = 2 * time.Second
+
+	foldAfter  = time.Second // so that one pass over the tables serves many drops
+	foldTables = 1024        // in one command
 )
 
 // A term is this node's time as leader of one group. It reads nothing while there is nothing to do.
@@ -46,6 +49,7 @@ type term struct {
 	sweeps, purges, tells, plans *chore // by table
 	expiries, intents            *chore // of the whole group: table 0
 	prunes                       *chore // the same
+	folds                        *chore // the same
 	leases                       rowLeases
 	reports                      *chore // of tables in the trash
 	removals                     *chore // of removed rows that a table with a trash keeps
@@ -158,6 +162,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t.indexing = newChore("build and remove indexes", t.stepIndexes)
 	t.texts = newChore("update text indexes", t.indexText)
 	t.verifies = newChore("verify a unique index", t.verifyUnique)
+	t.folds = newChore("forget dropped tables", t.fold)
 	t.beginLeases(ctx)
 	cfg := gate.Config{
 		Replica: r, Ended: t.ended, Replacements: &s.replacements, Dirs: t.dirs, Values: &t.shortLeases,
@@ -173,7 +178,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	}
 	var all sync.WaitGroup
 	chores := []*chore{census, t.sweeps, t.purges, t.tells, t.plans, t.expiries, t.intents, t.prunes, t.reports}
-	for _, c := range append(chores, t.orphans, t.forgets, t.verifies, t.indexing, t.texts, t.removals) {
+	for _, c := range append(chores, t.orphans, t.forgets, t.verifies, t.indexing, t.texts, t.removals, t.folds) {
 		all.Go(func() { t.run(ctx, c) })
 	}
 	all.Go(func() { t.gate.Run(ctx) })
@@ -257,6 +262,7 @@ func (t *term) census(context.Context, uint64) (int64, error) {
 			case table.Dropped && !table.Swept:
 				t.sweeps.add(id, 0)
 			case table.Dropped:
+				t.folds.add(0, t.in(foldAfter))
 			case table.Safeguards.InTrash():
 				t.reports.add(id, 0)
 			case table.Edition > 0:
@@ -285,22 +291,45 @@ func (t *term) sweep(ctx context.Context, table uint64) (int64, error) {
 	if err := t.tell(ctx, t.r, table, 0); err != nil {
 		return 0, err
 	}
+	record, err := localRecord(t.r, table) // it may be folded as soon as it is swept
+	if err != nil {
+		return 0, err
+	}
 	res, err := t.do(ctx, &command.KVSweep{Table: table})
 	if err != nil || res.More {
 		return t.in(sweepPause), err
 	}
-	member := false
-	err = t.r.Local(func(rd storage.Reader) error {
-		record, _ := kv.Totals(rd, table)
-		member = record.Home != 0
-		return nil
-	})
-	if err != nil || member || t.cfg.Descriptors == nil {
-		return 0, err
+	t.folds.add(0, t.in(foldAfter))
+	if record.Home != 0 || t.cfg.Descriptors == nil {
+		return 0, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
 	defer cancel()
 	return 0, t.cfg.Descriptors.ForgetTable(ctx, table)
+}
+
+// fold removes some of the records that dropped tables have left.
+func (t *term) fold(ctx context.Context, _ uint64) (int64, error) {
+	if t.cfg.Formats.Check(dc.Format016) != nil { // the next drop, or the next leader, takes them along
+		return 0, nil
+	}
+	c := &command.KVFold{}
+	err := t.r.Local(func(rd storage.Reader) error {
+		for id, table := range kv.Tables(rd, 0) {
+			if len(c.Tables) == foldTables {
+				break
+			}
+			if kv.Foldable(table) {
+				c.Tables = append(c.Tables, id)
+			}
+		}
+		return nil
+	})
+	if err != nil || len(c.Tables) == 0 {
+		return 0, err
+	}
+	_, err = t.do(ctx, c)
+	return t.in(sweepPause), err
 }
 
 // purge removes some records of a range that has left.

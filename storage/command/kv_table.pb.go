@@ -251,6 +251,7 @@ type KVCommand struct {
 	//	*KVCommand_Holders
 	//	*KVCommand_EndTrash
 	//	*KVCommand_RemovedStep
+	//	*KVCommand_Fold
 	Op             isKVCommand_Op `protobuf_oneof:"op"`
 	Format013      bool           `protobuf:"varint,131,opt,name=format013,proto3" json:"format013,omitempty"`                                // the limits of indexes that are new in 0.13 apply
 	AnyRanges      bool           `protobuf:"varint,84,opt,name=any_ranges,json=anyRanges,proto3" json:"any_ranges,omitempty"`                // a transaction may span ranges; format 0.12
@@ -614,6 +615,15 @@ func (x *KVCommand) GetRemovedStep() *KVRemovedStep {
 	return nil
 }
 
+func (x *KVCommand) GetFold() *KVFold {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_Fold); ok {
+			return x.Fold
+		}
+	}
+	return nil
+}
+
 func (x *KVCommand) GetFormat013() bool {
 	if x != nil {
 		return x.Format013
@@ -811,6 +821,10 @@ type KVCommand_RemovedStep struct {
 	RemovedStep *KVRemovedStep `protobuf:"bytes,130,opt,name=removed_step,json=removedStep,proto3,oneof"` // format 0.13
 }
 
+type KVCommand_Fold struct {
+	Fold *KVFold `protobuf:"bytes,161,opt,name=fold,proto3,oneof"` // format 0.16
+}
+
 func (*KVCommand_Put) isKVCommand_Op() {}
 
 func (*KVCommand_Remove) isKVCommand_Op() {}
@@ -878,6 +892,8 @@ func (*KVCommand_Holders) isKVCommand_Op() {}
 func (*KVCommand_EndTrash) isKVCommand_Op() {}
 
 func (*KVCommand_RemovedStep) isKVCommand_Op() {}
+
+func (*KVCommand_Fold) isKVCommand_Op() {}
 
 // KVOwner is who a new row belongs to.
 type KVOwner struct {
@@ -5190,11 +5206,56 @@ func (x *KVState) GetClockMs() int64 {
 	return 0
 }
 
+// KVFold replaces the records of dropped tables, of which nothing else is left, by a bit for each.
+type KVFold struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Tables        []uint64               `protobuf:"varint,1,rep,packed,name=tables,proto3" json:"tables,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVFold) Reset() {
+	*x = KVFold{}
+	mi := &file_kv_table_proto_msgTypes[52]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVFold) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVFold) ProtoMessage() {}
+
+func (x *KVFold) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_table_proto_msgTypes[52]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVFold.ProtoReflect.Descriptor instead.
+func (*KVFold) Descriptor() ([]byte, []int) {
+	return file_kv_table_proto_rawDescGZIP(), []int{52}
+}
+
+func (x *KVFold) GetTables() []uint64 {
+	if x != nil {
+		return x.Tables
+	}
+	return nil
+}
+
 var File_kv_table_proto protoreflect.FileDescriptor
 
 const file_kv_table_proto_rawDesc = "" +
 	"\n" +
-	"\x0ekv_table.proto\x12\rdc.command.v1\x1a\fcommon.proto\x1a\x0ekv_index.proto\x1a\rkv_text.proto\"\x85\x10\n" +
+	"\x0ekv_table.proto\x12\rdc.command.v1\x1a\fcommon.proto\x1a\x0ekv_index.proto\x1a\rkv_text.proto\"\xb3\x10\n" +
 	"\tKVCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12(\n" +
 	"\x03put\x18\x02 \x01(\v2\x14.dc.command.v1.KVPutH\x00R\x03put\x121\n" +
@@ -5234,7 +5295,8 @@ const file_kv_table_proto_rawDesc = "" +
 	"\aresolve\x18S \x01(\v2\x18.dc.command.v1.KVResolveH\x00R\aresolve\x124\n" +
 	"\aholders\x18\x1e \x01(\v2\x18.dc.command.v1.KVHoldersH\x00R\aholders\x126\n" +
 	"\tend_trash\x18< \x01(\v2\x17.dc.command.v1.EndTrashH\x00R\bendTrash\x12B\n" +
-	"\fremoved_step\x18\x82\x01 \x01(\v2\x1c.dc.command.v1.KVRemovedStepH\x00R\vremovedStep\x12\x1d\n" +
+	"\fremoved_step\x18\x82\x01 \x01(\v2\x1c.dc.command.v1.KVRemovedStepH\x00R\vremovedStep\x12,\n" +
+	"\x04fold\x18\xa1\x01 \x01(\v2\x15.dc.command.v1.KVFoldH\x00R\x04fold\x12\x1d\n" +
 	"\tformat013\x18\x83\x01 \x01(\bR\tformat013\x12\x1d\n" +
 	"\n" +
 	"any_ranges\x18T \x01(\bR\tanyRanges\x12\x18\n" +
@@ -5668,7 +5730,9 @@ const file_kv_table_proto_rawDesc = "" +
 	"\x05moves\x18\x03 \x01(\x04R\x05moves\x12\x18\n" +
 	"\aintents\x18\x04 \x01(\x04R\aintents\x12\x18\n" +
 	"\asettled\x18\x05 \x01(\x04R\asettled\x12\x1a\n" +
-	"\bclock_ms\x18\xa0\x01 \x01(\x03R\aclockMs*e\n" +
+	"\bclock_ms\x18\xa0\x01 \x01(\x03R\aclockMs\" \n" +
+	"\x06KVFold\x12\x16\n" +
+	"\x06tables\x18\x01 \x03(\x04R\x06tables*e\n" +
 	"\x05KVHow\x12\x12\n" +
 	"\x0eKV_HOW_REPLACE\x10\x00\x12\x11\n" +
 	"\rKV_HOW_APPEND\x10\x01\x12\x10\n" +
@@ -5689,7 +5753,7 @@ func file_kv_table_proto_rawDescGZIP() []byte {
 }
 
 var file_kv_table_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_kv_table_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
+var file_kv_table_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
 var file_kv_table_proto_goTypes = []any{
 	(KVHow)(0),            // 0: dc.command.v1.KVHow
 	(KVMoveStep_Step)(0),  // 1: dc.command.v1.KVMoveStep.Step
@@ -5746,123 +5810,125 @@ var file_kv_table_proto_goTypes = []any{
 	(*KVTable)(nil),       // 52: dc.command.v1.KVTable
 	(*KVRange)(nil),       // 53: dc.command.v1.KVRange
 	(*KVState)(nil),       // 54: dc.command.v1.KVState
-	(*KVUniqueStep)(nil),  // 55: dc.command.v1.KVUniqueStep
-	(*KVIndexStep)(nil),   // 56: dc.command.v1.KVIndexStep
-	(*KVTextUpdate)(nil),  // 57: dc.command.v1.KVTextUpdate
-	(*EndTrash)(nil),      // 58: dc.command.v1.EndTrash
-	(*KVVerdict)(nil),     // 59: dc.command.v1.KVVerdict
-	(*SetSafeguards)(nil), // 60: dc.command.v1.SetSafeguards
-	(*KVIndexSpec)(nil),   // 61: dc.command.v1.KVIndexSpec
-	(*Refusal)(nil),       // 62: dc.command.v1.Refusal
-	(*Safeguards)(nil),    // 63: dc.command.v1.Safeguards
-	(*KVIndex)(nil),       // 64: dc.command.v1.KVIndex
-	(*KVKeptValues)(nil),  // 65: dc.command.v1.KVKeptValues
+	(*KVFold)(nil),        // 55: dc.command.v1.KVFold
+	(*KVUniqueStep)(nil),  // 56: dc.command.v1.KVUniqueStep
+	(*KVIndexStep)(nil),   // 57: dc.command.v1.KVIndexStep
+	(*KVTextUpdate)(nil),  // 58: dc.command.v1.KVTextUpdate
+	(*EndTrash)(nil),      // 59: dc.command.v1.EndTrash
+	(*KVVerdict)(nil),     // 60: dc.command.v1.KVVerdict
+	(*SetSafeguards)(nil), // 61: dc.command.v1.SetSafeguards
+	(*KVIndexSpec)(nil),   // 62: dc.command.v1.KVIndexSpec
+	(*Refusal)(nil),       // 63: dc.command.v1.Refusal
+	(*Safeguards)(nil),    // 64: dc.command.v1.Safeguards
+	(*KVIndex)(nil),       // 65: dc.command.v1.KVIndex
+	(*KVKeptValues)(nil),  // 66: dc.command.v1.KVKeptValues
 }
 var file_kv_table_proto_depIdxs = []int32{
-	6,  // 0: dc.command.v1.KVCommand.put:type_name -> dc.command.v1.KVPut
-	8,  // 1: dc.command.v1.KVCommand.remove:type_name -> dc.command.v1.KVRemove
-	11, // 2: dc.command.v1.KVCommand.mkdir:type_name -> dc.command.v1.KVMkdir
-	12, // 3: dc.command.v1.KVCommand.rename:type_name -> dc.command.v1.KVRename
-	13, // 4: dc.command.v1.KVCommand.set_attr:type_name -> dc.command.v1.KVSetAttr
-	18, // 5: dc.command.v1.KVCommand.txn:type_name -> dc.command.v1.KVTxn
-	22, // 6: dc.command.v1.KVCommand.load:type_name -> dc.command.v1.KVLoad
-	23, // 7: dc.command.v1.KVCommand.drop:type_name -> dc.command.v1.KVDrop
-	24, // 8: dc.command.v1.KVCommand.sweep:type_name -> dc.command.v1.KVSweep
-	14, // 9: dc.command.v1.KVCommand.set_table:type_name -> dc.command.v1.KVSetTable
-	15, // 10: dc.command.v1.KVCommand.expire:type_name -> dc.command.v1.KVExpire
-	25, // 11: dc.command.v1.KVCommand.split:type_name -> dc.command.v1.KVSplit
-	26, // 12: dc.command.v1.KVCommand.merge:type_name -> dc.command.v1.KVMerge
-	7,  // 13: dc.command.v1.KVCommand.puts:type_name -> dc.command.v1.KVPuts
-	27, // 14: dc.command.v1.KVCommand.advance:type_name -> dc.command.v1.KVAdvance
-	29, // 15: dc.command.v1.KVCommand.join:type_name -> dc.command.v1.KVJoin
-	30, // 16: dc.command.v1.KVCommand.tell:type_name -> dc.command.v1.KVTell
-	31, // 17: dc.command.v1.KVCommand.told:type_name -> dc.command.v1.KVTold
-	33, // 18: dc.command.v1.KVCommand.move_step:type_name -> dc.command.v1.KVMoveStep
-	36, // 19: dc.command.v1.KVCommand.purge:type_name -> dc.command.v1.KVPurge
-	37, // 20: dc.command.v1.KVCommand.lend:type_name -> dc.command.v1.KVLend
-	38, // 21: dc.command.v1.KVCommand.land:type_name -> dc.command.v1.KVLand
-	40, // 22: dc.command.v1.KVCommand.settle:type_name -> dc.command.v1.KVSettle
-	55, // 23: dc.command.v1.KVCommand.unique_step:type_name -> dc.command.v1.KVUniqueStep
-	56, // 24: dc.command.v1.KVCommand.index_step:type_name -> dc.command.v1.KVIndexStep
-	57, // 25: dc.command.v1.KVCommand.text_update:type_name -> dc.command.v1.KVTextUpdate
-	19, // 26: dc.command.v1.KVCommand.txns:type_name -> dc.command.v1.KVTxns
-	43, // 27: dc.command.v1.KVCommand.prepare:type_name -> dc.command.v1.KVPrepare
-	46, // 28: dc.command.v1.KVCommand.decide:type_name -> dc.command.v1.KVDecide
-	48, // 29: dc.command.v1.KVCommand.finish:type_name -> dc.command.v1.KVFinish
-	49, // 30: dc.command.v1.KVCommand.resolve:type_name -> dc.command.v1.KVResolve
-	28, // 31: dc.command.v1.KVCommand.holders:type_name -> dc.command.v1.KVHolders
-	58, // 32: dc.command.v1.KVCommand.end_trash:type_name -> dc.command.v1.EndTrash
-	10, // 33: dc.command.v1.KVCommand.removed_step:type_name -> dc.command.v1.KVRemovedStep
-	59, // 34: dc.command.v1.KVCommand.verdicts:type_name -> dc.command.v1.KVVerdict
-	4,  // 35: dc.command.v1.KVCaller.table:type_name -> dc.command.v1.KVOwner
-	0,  // 36: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
-	4,  // 37: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 38: dc.command.v1.KVPut.caller:type_name -> dc.command.v1.KVCaller
-	6,  // 39: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
-	5,  // 40: dc.command.v1.KVPuts.caller:type_name -> dc.command.v1.KVCaller
-	5,  // 41: dc.command.v1.KVRemove.caller:type_name -> dc.command.v1.KVCaller
-	4,  // 42: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 43: dc.command.v1.KVMkdir.caller:type_name -> dc.command.v1.KVCaller
-	5,  // 44: dc.command.v1.KVRename.caller:type_name -> dc.command.v1.KVCaller
-	5,  // 45: dc.command.v1.KVSetAttr.caller:type_name -> dc.command.v1.KVCaller
-	60, // 46: dc.command.v1.KVSetTable.safeguards:type_name -> dc.command.v1.SetSafeguards
-	61, // 47: dc.command.v1.KVSetTable.create_index:type_name -> dc.command.v1.KVIndexSpec
-	16, // 48: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
-	17, // 49: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
-	17, // 50: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
-	4,  // 51: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 52: dc.command.v1.KVTxn.caller:type_name -> dc.command.v1.KVCaller
-	62, // 53: dc.command.v1.KVTxn.refusal:type_name -> dc.command.v1.Refusal
-	18, // 54: dc.command.v1.KVTxns.txns:type_name -> dc.command.v1.KVTxn
-	4,  // 55: dc.command.v1.KVTxns.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 56: dc.command.v1.KVTxns.caller:type_name -> dc.command.v1.KVCaller
-	21, // 57: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
-	4,  // 58: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 59: dc.command.v1.KVLoad.caller:type_name -> dc.command.v1.KVCaller
-	14, // 60: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
-	63, // 61: dc.command.v1.KVTell.safeguards:type_name -> dc.command.v1.Safeguards
-	61, // 62: dc.command.v1.KVTell.indexes:type_name -> dc.command.v1.KVIndexSpec
-	53, // 63: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
-	1,  // 64: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
-	32, // 65: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
-	34, // 66: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
-	35, // 67: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
-	12, // 68: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
-	37, // 69: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
-	21, // 70: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
-	18, // 71: dc.command.v1.KVPart.txn:type_name -> dc.command.v1.KVTxn
-	4,  // 72: dc.command.v1.KVPart.table_perm:type_name -> dc.command.v1.KVOwner
-	42, // 73: dc.command.v1.KVPart.vote:type_name -> dc.command.v1.KVVote
-	50, // 74: dc.command.v1.KVVote.then:type_name -> dc.command.v1.KVResult
-	50, // 75: dc.command.v1.KVVote.otherwise:type_name -> dc.command.v1.KVResult
-	41, // 76: dc.command.v1.KVPrepare.parts:type_name -> dc.command.v1.KVPart
-	47, // 77: dc.command.v1.KVPrepare.finish:type_name -> dc.command.v1.KVOutcome
-	35, // 78: dc.command.v1.KVPrepare.fence:type_name -> dc.command.v1.KVFence
-	44, // 79: dc.command.v1.KVIntents.intents:type_name -> dc.command.v1.KVIntent
-	41, // 80: dc.command.v1.KVDecide.parts:type_name -> dc.command.v1.KVPart
-	62, // 81: dc.command.v1.KVDecide.refusal:type_name -> dc.command.v1.Refusal
-	47, // 82: dc.command.v1.KVFinish.outcomes:type_name -> dc.command.v1.KVOutcome
-	51, // 83: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
-	21, // 84: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
-	51, // 85: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
-	32, // 86: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
-	37, // 87: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
-	39, // 88: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
-	42, // 89: dc.command.v1.KVResult.votes:type_name -> dc.command.v1.KVVote
-	47, // 90: dc.command.v1.KVResult.outcomes:type_name -> dc.command.v1.KVOutcome
-	50, // 91: dc.command.v1.KVResult.txns:type_name -> dc.command.v1.KVResult
-	20, // 92: dc.command.v1.KVResult.reads:type_name -> dc.command.v1.KVRead
-	62, // 93: dc.command.v1.KVResult.refusal:type_name -> dc.command.v1.Refusal
-	64, // 94: dc.command.v1.KVTable.indexes:type_name -> dc.command.v1.KVIndex
-	64, // 95: dc.command.v1.KVTable.dropped_indexes:type_name -> dc.command.v1.KVIndex
-	63, // 96: dc.command.v1.KVTable.safeguards:type_name -> dc.command.v1.Safeguards
-	65, // 97: dc.command.v1.KVTable.kept:type_name -> dc.command.v1.KVKeptValues
-	2,  // 98: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
-	99, // [99:99] is the sub-list for method output_type
-	99, // [99:99] is the sub-list for method input_type
-	99, // [99:99] is the sub-list for extension type_name
-	99, // [99:99] is the sub-list for extension extendee
-	0,  // [0:99] is the sub-list for field type_name
+	6,   // 0: dc.command.v1.KVCommand.put:type_name -> dc.command.v1.KVPut
+	8,   // 1: dc.command.v1.KVCommand.remove:type_name -> dc.command.v1.KVRemove
+	11,  // 2: dc.command.v1.KVCommand.mkdir:type_name -> dc.command.v1.KVMkdir
+	12,  // 3: dc.command.v1.KVCommand.rename:type_name -> dc.command.v1.KVRename
+	13,  // 4: dc.command.v1.KVCommand.set_attr:type_name -> dc.command.v1.KVSetAttr
+	18,  // 5: dc.command.v1.KVCommand.txn:type_name -> dc.command.v1.KVTxn
+	22,  // 6: dc.command.v1.KVCommand.load:type_name -> dc.command.v1.KVLoad
+	23,  // 7: dc.command.v1.KVCommand.drop:type_name -> dc.command.v1.KVDrop
+	24,  // 8: dc.command.v1.KVCommand.sweep:type_name -> dc.command.v1.KVSweep
+	14,  // 9: dc.command.v1.KVCommand.set_table:type_name -> dc.command.v1.KVSetTable
+	15,  // 10: dc.command.v1.KVCommand.expire:type_name -> dc.command.v1.KVExpire
+	25,  // 11: dc.command.v1.KVCommand.split:type_name -> dc.command.v1.KVSplit
+	26,  // 12: dc.command.v1.KVCommand.merge:type_name -> dc.command.v1.KVMerge
+	7,   // 13: dc.command.v1.KVCommand.puts:type_name -> dc.command.v1.KVPuts
+	27,  // 14: dc.command.v1.KVCommand.advance:type_name -> dc.command.v1.KVAdvance
+	29,  // 15: dc.command.v1.KVCommand.join:type_name -> dc.command.v1.KVJoin
+	30,  // 16: dc.command.v1.KVCommand.tell:type_name -> dc.command.v1.KVTell
+	31,  // 17: dc.command.v1.KVCommand.told:type_name -> dc.command.v1.KVTold
+	33,  // 18: dc.command.v1.KVCommand.move_step:type_name -> dc.command.v1.KVMoveStep
+	36,  // 19: dc.command.v1.KVCommand.purge:type_name -> dc.command.v1.KVPurge
+	37,  // 20: dc.command.v1.KVCommand.lend:type_name -> dc.command.v1.KVLend
+	38,  // 21: dc.command.v1.KVCommand.land:type_name -> dc.command.v1.KVLand
+	40,  // 22: dc.command.v1.KVCommand.settle:type_name -> dc.command.v1.KVSettle
+	56,  // 23: dc.command.v1.KVCommand.unique_step:type_name -> dc.command.v1.KVUniqueStep
+	57,  // 24: dc.command.v1.KVCommand.index_step:type_name -> dc.command.v1.KVIndexStep
+	58,  // 25: dc.command.v1.KVCommand.text_update:type_name -> dc.command.v1.KVTextUpdate
+	19,  // 26: dc.command.v1.KVCommand.txns:type_name -> dc.command.v1.KVTxns
+	43,  // 27: dc.command.v1.KVCommand.prepare:type_name -> dc.command.v1.KVPrepare
+	46,  // 28: dc.command.v1.KVCommand.decide:type_name -> dc.command.v1.KVDecide
+	48,  // 29: dc.command.v1.KVCommand.finish:type_name -> dc.command.v1.KVFinish
+	49,  // 30: dc.command.v1.KVCommand.resolve:type_name -> dc.command.v1.KVResolve
+	28,  // 31: dc.command.v1.KVCommand.holders:type_name -> dc.command.v1.KVHolders
+	59,  // 32: dc.command.v1.KVCommand.end_trash:type_name -> dc.command.v1.EndTrash
+	10,  // 33: dc.command.v1.KVCommand.removed_step:type_name -> dc.command.v1.KVRemovedStep
+	55,  // 34: dc.command.v1.KVCommand.fold:type_name -> dc.command.v1.KVFold
+	60,  // 35: dc.command.v1.KVCommand.verdicts:type_name -> dc.command.v1.KVVerdict
+	4,   // 36: dc.command.v1.KVCaller.table:type_name -> dc.command.v1.KVOwner
+	0,   // 37: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
+	4,   // 38: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
+	5,   // 39: dc.command.v1.KVPut.caller:type_name -> dc.command.v1.KVCaller
+	6,   // 40: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
+	5,   // 41: dc.command.v1.KVPuts.caller:type_name -> dc.command.v1.KVCaller
+	5,   // 42: dc.command.v1.KVRemove.caller:type_name -> dc.command.v1.KVCaller
+	4,   // 43: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
+	5,   // 44: dc.command.v1.KVMkdir.caller:type_name -> dc.command.v1.KVCaller
+	5,   // 45: dc.command.v1.KVRename.caller:type_name -> dc.command.v1.KVCaller
+	5,   // 46: dc.command.v1.KVSetAttr.caller:type_name -> dc.command.v1.KVCaller
+	61,  // 47: dc.command.v1.KVSetTable.safeguards:type_name -> dc.command.v1.SetSafeguards
+	62,  // 48: dc.command.v1.KVSetTable.create_index:type_name -> dc.command.v1.KVIndexSpec
+	16,  // 49: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
+	17,  // 50: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
+	17,  // 51: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
+	4,   // 52: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
+	5,   // 53: dc.command.v1.KVTxn.caller:type_name -> dc.command.v1.KVCaller
+	63,  // 54: dc.command.v1.KVTxn.refusal:type_name -> dc.command.v1.Refusal
+	18,  // 55: dc.command.v1.KVTxns.txns:type_name -> dc.command.v1.KVTxn
+	4,   // 56: dc.command.v1.KVTxns.owner:type_name -> dc.command.v1.KVOwner
+	5,   // 57: dc.command.v1.KVTxns.caller:type_name -> dc.command.v1.KVCaller
+	21,  // 58: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
+	4,   // 59: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
+	5,   // 60: dc.command.v1.KVLoad.caller:type_name -> dc.command.v1.KVCaller
+	14,  // 61: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
+	64,  // 62: dc.command.v1.KVTell.safeguards:type_name -> dc.command.v1.Safeguards
+	62,  // 63: dc.command.v1.KVTell.indexes:type_name -> dc.command.v1.KVIndexSpec
+	53,  // 64: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
+	1,   // 65: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
+	32,  // 66: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
+	34,  // 67: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
+	35,  // 68: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
+	12,  // 69: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
+	37,  // 70: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
+	21,  // 71: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
+	18,  // 72: dc.command.v1.KVPart.txn:type_name -> dc.command.v1.KVTxn
+	4,   // 73: dc.command.v1.KVPart.table_perm:type_name -> dc.command.v1.KVOwner
+	42,  // 74: dc.command.v1.KVPart.vote:type_name -> dc.command.v1.KVVote
+	50,  // 75: dc.command.v1.KVVote.then:type_name -> dc.command.v1.KVResult
+	50,  // 76: dc.command.v1.KVVote.otherwise:type_name -> dc.command.v1.KVResult
+	41,  // 77: dc.command.v1.KVPrepare.parts:type_name -> dc.command.v1.KVPart
+	47,  // 78: dc.command.v1.KVPrepare.finish:type_name -> dc.command.v1.KVOutcome
+	35,  // 79: dc.command.v1.KVPrepare.fence:type_name -> dc.command.v1.KVFence
+	44,  // 80: dc.command.v1.KVIntents.intents:type_name -> dc.command.v1.KVIntent
+	41,  // 81: dc.command.v1.KVDecide.parts:type_name -> dc.command.v1.KVPart
+	63,  // 82: dc.command.v1.KVDecide.refusal:type_name -> dc.command.v1.Refusal
+	47,  // 83: dc.command.v1.KVFinish.outcomes:type_name -> dc.command.v1.KVOutcome
+	51,  // 84: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
+	21,  // 85: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
+	51,  // 86: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
+	32,  // 87: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
+	37,  // 88: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
+	39,  // 89: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
+	42,  // 90: dc.command.v1.KVResult.votes:type_name -> dc.command.v1.KVVote
+	47,  // 91: dc.command.v1.KVResult.outcomes:type_name -> dc.command.v1.KVOutcome
+	50,  // 92: dc.command.v1.KVResult.txns:type_name -> dc.command.v1.KVResult
+	20,  // 93: dc.command.v1.KVResult.reads:type_name -> dc.command.v1.KVRead
+	63,  // 94: dc.command.v1.KVResult.refusal:type_name -> dc.command.v1.Refusal
+	65,  // 95: dc.command.v1.KVTable.indexes:type_name -> dc.command.v1.KVIndex
+	65,  // 96: dc.command.v1.KVTable.dropped_indexes:type_name -> dc.command.v1.KVIndex
+	64,  // 97: dc.command.v1.KVTable.safeguards:type_name -> dc.command.v1.Safeguards
+	66,  // 98: dc.command.v1.KVTable.kept:type_name -> dc.command.v1.KVKeptValues
+	2,   // 99: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
+	100, // [100:100] is the sub-list for method output_type
+	100, // [100:100] is the sub-list for method input_type
+	100, // [100:100] is the sub-list for extension type_name
+	100, // [100:100] is the sub-list for extension extendee
+	0,   // [0:100] is the sub-list for field type_name
 }
 
 func init() { file_kv_table_proto_init() }
@@ -5908,6 +5974,7 @@ func file_kv_table_proto_init() {
 		(*KVCommand_Holders)(nil),
 		(*KVCommand_EndTrash)(nil),
 		(*KVCommand_RemovedStep)(nil),
+		(*KVCommand_Fold)(nil),
 	}
 	file_kv_table_proto_msgTypes[10].OneofWrappers = []any{}
 	file_kv_table_proto_msgTypes[11].OneofWrappers = []any{}
@@ -5925,7 +5992,7 @@ func file_kv_table_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kv_table_proto_rawDesc), len(file_kv_table_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   52,
+			NumMessages:   53,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -11,7 +11,7 @@ import (
 
 func loadTable(r storage.Reader, table uint64) *command.KVTable {
 	t := &command.KVTable{}
-	load(r, tableKey(table), t)
+	loadRecord(r, table, t)
 	return t
 }
 

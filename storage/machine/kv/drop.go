@@ -64,6 +64,9 @@ func (a applier) sweep(c *command.KVSweep) (*command.KVResult, error) {
 	if !t.Dropped {
 		return nil, dc.Errorf(dc.Invalid, "kv.sweep", "", "table %d was not dropped", c.Table)
 	}
+	if isFolded(a.tx, c.Table) {
+		return &command.KVResult{}, nil
+	}
 	var spans []storage.Span
 	kinds := []byte{rowRow, rowUndo, rowMark, rowVersion, rowRemoved, rowLent, rowPack}
 	for _, kind := range append(kinds, indexKinds...) {

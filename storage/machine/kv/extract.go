@@ -8,6 +8,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/idset"
 )
 
 // This file is for reading one table from a backup, of whose rows only those are kept that it needs.
@@ -19,6 +20,8 @@ func NeededFor(table uint64) func(key []byte) bool {
 		switch key[0] {
 		case rowRow, rowPack, rowExtent, rowTable, rowRange, rowBounds:
 			return bytes.HasPrefix(key[1:], id)
+		case rowFolded:
+			return bytes.Equal(key, idset.Key(foldedPrefix, table))
 		case stateKey[0], outgoingKey[0], rowIntent, rowReceipt, rowPrepared, rowOutcome:
 			return true
 		}

@@ -15,6 +15,7 @@ import (
 //	p<table><segment>...   a pack of rows, under the key of the last
 //	e<table>               the extent of those
 //	t<table>               KVTable
+//	z<number>              an idset of dropped tables that have no KVTable any more
 //	g<table><segment>      KVRange; the segment is its start, none that of the first
 //	b<table>               the starts of those: see bounds
 //	s                      KVState
@@ -60,6 +61,7 @@ const (
 	rowOutcome   = 'k'
 	rowLent      = 'l'
 	rowReceipt   = 'q'
+	rowFolded    = 'z'
 
 	tableBytes = 1 + 8 // of a key, up to the end of its table
 )

@@ -127,6 +127,8 @@ func (a applier) apply(c *command.KVCommand) (*command.KVResult, error) {
 		return a.settle(op.Settle)
 	case *command.KVCommand_Holders:
 		return setHolders(a.tx, op.Holders), nil
+	case *command.KVCommand_Fold:
+		return fold(a.tx, op.Fold), nil
 	case *command.KVCommand_RemovedStep:
 		return a.amending("kv.remove", op.RemovedStep.Table, (*stage).stepRemoved)
 	}

@@ -7,6 +7,8 @@ import (
 	"math"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -108,6 +110,12 @@ func sharedTables(all []storage.GroupState) []*sharedTable {
 			if t.dropped = t.dropped || record.Dropped; record.Edition > t.latest.Edition {
 				t.latest = record
 			}
+		}
+	}
+	for id, t := range shared {
+		if slices.ContainsFunc(all, func(g storage.GroupState) bool { return isFolded(g, id) }) {
+			t.dropped, t.latest = true, proto.CloneOf(t.latest)
+			t.latest.Edition++ // the drop was later than all that is recorded
 		}
 	}
 	return slices.SortedFunc(maps.Values(shared), func(a, b *sharedTable) int { return cmp.Compare(a.id, b.id) })

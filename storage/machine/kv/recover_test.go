@@ -134,3 +134,22 @@ func TestARecoveryEndsARenameThatItsTargetHasForgotten(t *testing.T) {
 		})
 	}
 }
+
+func TestARecoveryRepeatsADropOfWhichOnlyABitIsLeft(t *testing.T) {
+	g := afterSteps(t, len(wholeMove))
+	must(t, g.target, &command.KVTell{Table: table, Home: 1, Edition: 9, Dropped: true})
+	for must(t, g.target, &command.KVSweep{Table: table}).More {
+	}
+	must(t, g.target, &command.KVFold{Tables: []uint64{table}})
+	look(g.target, func(r Rows) {
+		if !isFolded(r, table) {
+			t.Fatal("the table is not folded")
+		}
+	})
+	g.recoverBoth(true, false)
+	look(g.source, func(r Rows) {
+		if !TableRecord(r, table).Dropped {
+			t.Error("the home that had lost the drop still serves the table")
+		}
+	})
+}

@@ -101,7 +101,7 @@ func lacksRows(gaps storage.Gaps, table uint64) bool {
 // open gives the table a record, ranges and an extent of packs. It tells whether the group has the table.
 func (t *salvagedTable) open(p *edit.Pass, all []*edit.Pass, home dc.GroupID) bool {
 	record, member, shared := &command.KVTable{}, false, false
-	t.counted = load(p, tableKey(t.id), record)
+	t.counted = loadRecord(p, t.id, record)
 	for _, other := range all {
 		theirs := loadTable(other, t.id)
 		member = member || slices.Contains(theirs.Members, uint64(p.ID))

@@ -26,7 +26,7 @@ func Salvage(groups []edit.Group, tables map[uint64]edit.Named, floor uint64, re
 			named, ok := tables[id]
 			if !ok {
 				g.Do(func(tx storage.Tx) {
-					if _, known := tx.Get(tableKey(id)); !known { // it has lost the record of its drop
+					if !loadRecord(tx, id, &command.KVTable{}) { // it has lost the record of its drop
 						bury(tx, id, &command.KVTable{})
 					}
 				})

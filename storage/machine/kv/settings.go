@@ -130,7 +130,7 @@ func (a applier) tell(c *command.KVTell) (*command.KVResult, error) {
 
 // told is applied at the home, also of a table that was dropped.
 func told(tx storage.Tx, c *command.KVTold) (*command.KVResult, error) {
-	if t := loadTable(tx, c.Table); t.Told < c.Edition {
+	if t := loadTable(tx, c.Table); t.Told < c.Edition && !isFolded(tx, c.Table) {
 		t.Told = c.Edition
 		tx.Set(tableKey(c.Table), encode(t))
 	}

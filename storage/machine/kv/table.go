@@ -38,7 +38,7 @@ func Open(r storage.Reader, op string, id uint64) (*Table, error) { return openT
 
 func openTable(r storage.Reader, op string, id uint64, seesTrash bool) (*Table, error) {
 	t := &Table{Record: &command.KVTable{}, r: r, id: id, ranges: map[string]*Range{}}
-	if t.Known = load(r, tableKey(id), t.Record); t.Record.Dropped || t.Record.Safeguards.InTrash() && !seesTrash {
+	if t.Known = loadRecord(r, id, t.Record); t.Record.Dropped || t.Record.Safeguards.InTrash() && !seesTrash {
 		return nil, dropped(op)
 	}
 	if t.Record.Ranges == 0 {
@@ -166,7 +166,7 @@ func (b bounds) before(bound []byte) []byte {
 	return start
 }
 
-// Tables yields the records of the tables after an id, dropped ones too.
+// Tables yields the records of the tables after an id, dropped ones too until they are folded.
 func Tables(r storage.Reader, after uint64) iter.Seq2[uint64, *command.KVTable] {
 	return func(yield func(uint64, *command.KVTable) bool) {
 		for k, v := range r.Scan(storage.Span{Start: tableKey(after + 1), End: []byte{rowTable + 1}}) {

@@ -70,6 +70,7 @@ var KV = Table{kinds: []kind{
 	{'p', "packs of rows", restored, ""},
 	{'e', "the extent of a table's packs", restored, ""},
 	{'t', "tables and their settings", restored, "their history can no longer be read"},
+	{'z', "the ids of dropped tables", restored, ""},
 	{'s', "the group's revision and totals", restored, "the revision is raised to the floor"},
 	{'g', "ranges", restored, ""},
 	{'b', "the starts of ranges", restored, ""},
