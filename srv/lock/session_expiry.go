@@ -50,8 +50,13 @@ func (t *term) takeDueSessions() (due []uint64, next time.Time) {
 func (t *term) expireSession(ctx context.Context, c *command.LockEndSession) {
 	for id := t.replica.NewID(); ctx.Err() == nil && t.hasSession(c.Session); {
 		attempt, cancel := context.WithTimeout(ctx, proposeTimeout)
-		_, _ = t.do(attempt, id, c)
-		if cancel(); t.hasSession(c.Session) {
+		_, err := t.do(attempt, id, c)
+		cancel()
+		if !t.hasSession(c.Session) {
+			err = nil // it may have ended in another way
+		}
+		t.reportWork("end expired sessions", err)
+		if t.hasSession(c.Session) {
 			retry.Sleep(ctx, retryAfter)
 		}
 	}
