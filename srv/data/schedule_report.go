@@ -30,8 +30,22 @@ func (s *Service) withPath(ctx context.Context, dir file.Ino, err error) error {
 	}
 	owned := &unattended.Owned{Path: path.Join("data", name)}
 	owned.Err = dc.Wrap(err, "", "/dc/"+owned.Path)
-	if s.snapshots().Path(dc.WithPrincipal(ctx, dc.Principal{UID: a.UID, GID: a.GID}), dir) == name {
+	if s.ownerFinds(ctx, a) {
 		owned.UID = a.UID
 	}
 	return owned
+}
+
+// ownerFinds tells whether the owner of a directory can list all those above it, whatever groups they are in.
+func (s *Service) ownerFinds(ctx context.Context, dir file.Attr) bool {
+	for at := dir; at.Ino != file.Root; {
+		var err error
+		if at, err = s.statAsSystem(ctx, at.Parent); err != nil {
+			return false
+		}
+		if at.UID != dir.UID && (at.ACL || at.Mode&0o055 != 0o055) {
+			return false
+		}
+	}
+	return true
 }
