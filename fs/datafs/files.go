@@ -264,6 +264,15 @@ func (f Files) Remove(ctx context.Context, name string) error {
 	return err
 }
 
+// RemoveEmpty removes a directory. It returns dc.NotEmpty if that has an entry.
+func (f Files) RemoveEmpty(ctx context.Context, name string) error {
+	dir, err := f.Stat(ctx, pathname.Dir(name))
+	if err == nil {
+		_, err = f.fs.cfg.Service.Unlink(ctx, dir.Ino, path.Base(name), true)
+	}
+	return err
+}
+
 // RemoveTree does what the line remove-tree of a directory's ctl does.
 func (f Files) RemoveTree(ctx context.Context, name string) error {
 	dir, err := f.Stat(ctx, pathname.Dir(name))

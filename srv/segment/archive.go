@@ -133,6 +133,23 @@ func (a *Archive) remove(ctx context.Context, node string, f File) error {
 	return nil // another node was faster
 }
 
+// removeEmpty removes a node's directory unless it has a file. Workers cannot, and do not sweep.
+func (a *Archive) removeEmpty(ctx context.Context, node string) error {
+	files, ok := a.Files.(interface {
+		RemoveEmpty(ctx context.Context, dir string) error
+	})
+	if !ok {
+		return nil
+	}
+	ctx, cancel := a.own(ctx)
+	defer cancel()
+	err := files.RemoveEmpty(ctx, a.path(node, ""))
+	if errors.Is(err, dc.NotFound) || errors.Is(err, dc.NotEmpty) {
+		return nil
+	}
+	return err
+}
+
 func (a *Archive) own(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(dc.WithFence(dc.WithPrincipal(ctx, dc.System(a.Self)), dc.Fence{}), dc.OpTimeout)
 }

@@ -243,7 +243,11 @@ func (c *Copier) sweep(ctx context.Context) error {
 		if node == c.cfg.Node {
 			continue
 		}
-		if _, _, _, err := c.expire(ctx, node, nil); err != nil {
+		copies, _, tails, err := c.expire(ctx, node, nil)
+		if err == nil && len(copies)+len(tails) == 0 {
+			err = c.cfg.Archive.removeEmpty(ctx, node)
+		}
+		if err != nil {
 			return err
 		}
 	}

@@ -23,6 +23,7 @@ type memory struct {
 	mu              sync.Mutex
 	files           map[string][]byte
 	calls, failFrom int
+	removedDirs     []string
 }
 
 func (m *memory) do(ctx context.Context, fn func()) error {
@@ -64,6 +65,10 @@ func (m *memory) WriteAt(ctx context.Context, path string, p []byte, off int64) 
 
 func (m *memory) Remove(ctx context.Context, path string) error {
 	return m.do(ctx, func() { delete(m.files, path) })
+}
+
+func (m *memory) RemoveEmpty(ctx context.Context, dir string) error {
+	return m.do(ctx, func() { m.removedDirs = append(m.removedDirs, dir) })
 }
 
 type node struct {
@@ -164,6 +169,9 @@ func TestRetentionRemovesTheOldestCopiesAlsoOfNodesThatAreGone(t *testing.T) {
 		n2.wantCopies("b", "c")
 		time.Sleep(sweepWait)
 		n2.wantCopies()
+		if want := []string{file.JobsDir + "/log/n2"}; !slices.Equal(m.removedDirs, want) {
+			t.Errorf("the directories %v were removed, want %v", m.removedDirs, want)
+		}
 	})
 }
 
