@@ -39,7 +39,7 @@ INSTALL := PREFIX='$(PREFIX)' DESTDIR='$(DESTDIR)' $(PACKAGING)/install
 DIR ?= $(CURDIR)/.dc-local
 NODES ?= 3
 MOUNT ?= $(shell [ "$$(id -u)" = 0 ] && echo /dc || echo $(DIR)/dc)
-# How long `make soak` starts new runs, and how long `make fuzz` and `make soak-overwrite` take.
+# How long `make soak` starts new runs, and how long `make fuzz`, `make soak-age` and `make soak-overwrite` take.
 FOR ?= 30m
 # What the cluster of `make soak-size` holds: small files, and MiB of large ones.
 FILES ?= 5000000
@@ -63,7 +63,8 @@ LONG_PARTS := long-compute long-scripts long-survive soak-disk-life long-daemons
 # What a release needs, with the cheap steps first.
 RELEASE_STEPS := lint test demo test-all:SHARD=1/3 test-all:SHARD=2/3 test-all:SHARD=3/3
 RELEASE_STEPS += test-last-release test-package test-hosts
-RELEASE_STEPS += fuzz:FOR=$(FOR) soak:FOR=$(FOR) soak-overwrite:FOR=$(FOR) long-alone $(LONG_PARTS) long-race
+RELEASE_STEPS += fuzz:FOR=$(FOR) soak:FOR=$(FOR) soak-age:FOR=$(FOR) soak-overwrite:FOR=$(FOR)
+RELEASE_STEPS += long-alone $(LONG_PARTS) long-race
 LONG_TEST := env DC_LONG=1 $(TEST) -tags long -timeout 120m
 LONG_COMPUTE := missingos/tests/sim missingos/storage/machine/data
 LONG_DAEMONS := $(addprefix missingos/tests/,chaos backup kafka etcd plain model linear upgrade)
@@ -76,7 +77,7 @@ DISK_LIFE := ^TestADiskKeepsItsFilesThroughItsLife$$
 .PHONY: help deps build build-node up down demo check test test-all stress race test-long lint gen timed
 .PHONY: $(QUICK_PARTS) $(PARTS) test-gate test-last-release fuzz release-check
 .PHONY: deps-mount deps-long long-alone $(LONG_PARTS) long-race api-baseline compat-fixture restart-fixture
-.PHONY: soak soak-overwrite soak-coding soak-size soak-disk
+.PHONY: soak soak-age soak-overwrite soak-coding soak-size soak-disk
 .PHONY: share install uninstall package test-package test-hosts
 .PHONY: bench bench-cell bench-groups bench-scale bench-size bench-peers clean
 
@@ -240,6 +241,10 @@ soak: deps ## the model test with new seeds, for as long as FOR says (needs root
 
 soak-overwrite: deps-mount ## one file is overwritten page by page, for as long as FOR says
 	DC_OVERWRITE='$(FOR)' $(TEST) -v -timeout 0 ./tests/cluster -run '^TestOverwritesForALongTime'
+
+soak-age: deps build ## things come and go for as long as FOR says, and nothing may grow with that history (needs root)
+	@[ "$$(id -u)" = 0 ] || { echo "make soak-age needs root" >&2; exit 1; }
+	DC_AGE='$(FOR)' $(TEST) -v -timeout 0 ./tests/age -run '^TestNothingGrowsWithHistory$$'
 
 soak-coding: deps ## kill each of the 21 pairs of seven nodes, during erasure coding and after it (needs root)
 	@[ "$$(id -u)" = 0 ] || { echo "make soak-coding needs root" >&2; exit 1; }

@@ -52,7 +52,7 @@ func (t *test) plainPart() part {
 		return core
 	case t.in("tests/script") && t.name == "TestFaults/leader":
 		return tour
-	case t.in("tests/survive", "tests/model", "tests/linear", "tests/upgrade", "tests/same"):
+	case t.in("tests/survive", "tests/model", "tests/linear", "tests/upgrade", "tests/same", "tests/age"):
 		return daemons
 	case t.in("tests/etcd") && strings.HasPrefix(t.name, "TestAFullKeySpace"):
 		return keys
