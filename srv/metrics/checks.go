@@ -79,15 +79,14 @@ func (ob *observer) checkNode(o *observation) {
 	name, disk := ob.env.Name, ob.env.Disk()
 	space := fmt.Sprintf("%d MiB of %d MiB are free, and the node is full below %d MiB",
 		disk.Free/dc.MiB, disk.Total/dc.MiB, disk.Reserve/dc.MiB)
-	const makeSpace = "delete files, rows or messages, enlarge the disk, or add a node"
 	switch {
 	case disk.Free < disk.Reserve:
-		ob.raise(o, 0, alert(Critical, "disk-full", name, space, makeSpace))
+		ob.raise(o, 0, ob.spaceAlert(Critical, "disk-full", space))
 	case disk.Shortage != "":
 		ob.raise(o, 0, alert(Critical, "disk-full", name, disk.Shortage,
 			"free space or inodes there, repair and remount the disk, or raise the daemon's limit of open files"))
 	case disk.Free/2 < disk.Reserve:
-		ob.raise(o, 0, alert(Warning, "disk-filling", name, space, makeSpace))
+		ob.raise(o, 0, ob.spaceAlert(Warning, "disk-filling", space))
 	}
 	if offset := ob.env.ClockOffset(); offset.Abs() > clockTolerance {
 		direction := "ahead of"
