@@ -81,7 +81,7 @@ type part struct {
 	file  File
 	live  int
 	used  int64 // bytes of what is needed
-	stays bool  // it could not be emptied
+	stuck error // why it could not be emptied
 }
 
 // place is where a record lies.
@@ -480,6 +480,9 @@ func (s *Shared) oldestLocked(seq uint64) bool {
 
 // retire keeps a file for reuse, or removes it. What fails leaves a file that the next start clears away.
 func (s *Shared) retire(seg *part) {
+	if seg.stuck != nil {
+		s.reportCompaction(nil)
+	}
 	err := seg.file.Close()
 	if len(s.spares) < maxSpares {
 		spare := spareName(seg.seq)
@@ -513,7 +516,11 @@ func (s *Shared) worthMovingLocked(old *part) bool {
 func (s *Shared) move() {
 	s.mu.Lock()
 	old := s.segments[0]
-	if len(s.segments) <= keepSegments || old.live == 0 || !s.worthMovingLocked(old) || old.stays || s.err != nil || s.closed {
+	if old.stuck != nil {
+		s.reportCompaction(old.stuck)
+	}
+	if len(s.segments) <= keepSegments || old.live == 0 || !s.worthMovingLocked(old) || old.stuck != nil ||
+		s.err != nil || s.closed {
 		s.mu.Unlock()
 		return
 	}
@@ -543,7 +550,7 @@ func (s *Shared) move() {
 		if entries[i].rec, err = s.readPlace(entries[i].at); err != nil {
 			s.cfg.Log.Error("cannot compact a segment of the log", "file", old.name, "err", err)
 			s.mu.Lock()
-			old.stays = true
+			old.stuck = err
 			s.mu.Unlock()
 			return
 		}
@@ -567,4 +574,8 @@ func (s *Shared) readPlace(p place) (record, error) {
 		return record{}, fmt.Errorf("%s: at %d: %w: the file is damaged", p.seg.name, p.off, err)
 	}
 	return r, nil
+}
+
+func (s *Shared) reportCompaction(err error) {
+	unattended.Replicas.Report(context.Background(), s.cfg.Log, "compact the Raft log", err)
 }

@@ -116,7 +116,8 @@ func (s *Service) open(dir string) {
 	})
 	s.store = store.Open(store.Config{
 		Dir: dir, Now: env.Now, Agreed: env.ClockAgreed, Retention: s.retention, Sealed: s.copier.Wake,
-		Space: func(bytes uint64) error { return env.Disk().Check(bytes) },
+		Space:   func(bytes uint64) error { return env.Disk().Check(bytes) },
+		Removed: func(err error) { s.reportStore("remove the old files of its ", err) },
 	})
 	s.workers.Go(s.reportLosses)
 }

@@ -41,6 +41,8 @@ type Config struct {
 	Space func(bytes uint64) error
 	// Sealed is told that there is a new sealed segment. It must not block.
 	Sealed func()
+	// Removed, if set, is told the outcome of deleting old segments. It must not block.
+	Removed func(error)
 
 	blockBytes int // smaller in tests
 }
@@ -292,8 +294,14 @@ func (s *Store) expire() {
 	s.deleted = s.sealed[old-1].last.Load()
 	s.sealed, s.files = slices.Clone(s.sealed[old:]), slices.Clone(s.files[old:])
 	s.mu.Unlock()
+	var failed error
 	for _, f := range doomed {
-		_ = os.Remove(s.path(f.Name)) // what stays is found again at the next start
+		if err := os.Remove(s.path(f.Name)); err != nil && !errors.Is(err, os.ErrNotExist) {
+			failed = err // what stays is found again at the next start
+		}
+	}
+	if s.cfg.Removed != nil {
+		s.cfg.Removed(failed)
 	}
 }
 
