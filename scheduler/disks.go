@@ -65,7 +65,7 @@ func newDiskIndex() diskIndex {
 // HeldDisks returns the directories of the disks that the attempt with a fencing token holds. The slice is the cell's.
 func (c *Cell) HeldDisks(fence uint64) []uint64 { return c.disks.held[fence] }
 
-// DiskTasks returns the tasks whose sources are known to lead to the disk in a directory, in each version of their jobs.
+// DiskTasks returns the tasks whose sources are known to lead to the disk in a directory, once for each version.
 func (c *Cell) DiskTasks(dir uint64) (tasks []Allocation) {
 	for u := range c.disks.uses[diskKey{dir: dir}] {
 		tasks = append(tasks, u.job.disks.tasks[u.source]...)

@@ -22,7 +22,7 @@ type Cache struct {
 	wake   chan struct{}
 	drive  atomic.Pointer[Drive] // nil until Start
 
-	unusedBytes, unusedFiles, usedBytes atomic.Int64
+	unusedImages, unusedBytes, unusedFiles, usedBytes atomic.Int64
 
 	mu      sync.Mutex
 	images  map[string]*image // by the name of the directory
@@ -139,13 +139,15 @@ func (c *Cache) update(name string, change func(*image)) {
 // updateLocked changes the record of an image, which it makes if there is none, and keeps the sums right.
 func (c *Cache) updateLocked(name string, change func(*image)) {
 	i := c.images[name]
+	before := i.share()
 	if i == nil {
 		i = &image{}
 		c.images[name] = i
 	}
-	before, wasBusy := i.share(), i.claimed || i.deleters > 0
+	wasBusy := i.claimed || i.deleters > 0
 	change(i)
 	after := i.share()
+	c.unusedImages.Add(after.unusedImages - before.unusedImages)
 	c.unusedBytes.Add(after.unusedBytes - before.unusedBytes)
 	c.unusedFiles.Add(after.unusedFiles - before.unusedFiles)
 	c.usedBytes.Add(after.usedBytes - before.usedBytes)
@@ -159,14 +161,14 @@ func (c *Cache) updateLocked(name string, change func(*image)) {
 }
 
 // A share is what an image adds to the sums of its cache.
-type share struct{ unusedBytes, unusedFiles, usedBytes int64 }
+type share struct{ unusedImages, unusedBytes, unusedFiles, usedBytes int64 }
 
 func (i *image) share() share {
 	switch {
-	case i.gone:
+	case i == nil || i.gone:
 		return share{}
 	case i.isUnused():
-		return share{unusedBytes: max(i.size.Bytes, 0), unusedFiles: max(i.size.Files, 0)}
+		return share{unusedImages: 1, unusedBytes: max(i.size.Bytes, 0), unusedFiles: max(i.size.Files, 0)}
 	}
 	return share{usedBytes: max(i.size.Bytes, 0)}
 }

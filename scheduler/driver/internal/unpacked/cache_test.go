@@ -121,23 +121,40 @@ func (r *rig) want(names string, unusedMiB, usedMiB int64) {
 func TestUnusedImagesGoInTheOrderOfTheirLastUse(t *testing.T) {
 	run(t, func(r *rig) {
 		var running, ended Holder
-		r.mustGet("a", 10, &running)
-		r.mustGet("b", 10, &ended)
-		r.mustGet("c", 10, nil)
-		r.mustGet("d", 10, nil)
+		r.mustGet("a", 20, &running)
+		r.mustGet("b", 3, &ended)
+		r.mustGet("c", 3, nil)
+		r.mustGet("d", 3, nil)
 		r.Drop(&ended)
-		r.want("a b c d", 30, 10)
+		r.otherBytes.Store(8 * dc.MiB)
+		r.want("a b c d", 9, 20)
 		time.Sleep(recentUse)
-		r.want("a b d", 20, 10)
-		r.mustGet("d", 10, nil)
-		r.otherBytes.Store(25 * dc.MiB)
-		r.want("a d", 10, 10)
+		r.want("a b d", 6, 20)
+		r.mustGet("d", 3, nil)
+		r.otherBytes.Store(28 * dc.MiB)
+		r.want("a d", 3, 20)
 		r.otherBytes.Store(totalBytes)
 		r.Release(func() bool { return false })
-		r.want("a", 0, 10)
+		r.want("a", 0, 20)
 		r.Drop(&running)
 		r.Drop(&running)
 		r.want("", 0, 0)
+	})
+}
+
+func TestUnusedImagesHaveBoundsOnAnEmptyDrive(t *testing.T) {
+	run(t, func(r *rig) {
+		r.mustGet("a", 8, nil)
+		r.mustGet("b", 8, nil)
+		r.want("a b", 16, 0)
+		time.Sleep(recentUse)
+		r.want("b", 8, 0)
+		var names []string
+		for i := range maxUnused + 2 {
+			names = append(names, fmt.Sprintf("%03d", i))
+			r.mustGet(names[i], 0, nil)
+		}
+		r.want(strings.Join(names[2:], " "), 0, 0)
 	})
 }
 

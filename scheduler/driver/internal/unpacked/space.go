@@ -21,6 +21,10 @@ const (
 	spareShare = 4
 	// recentUse is how long an image may take that space all the same, so that a series of short tasks unpacks it once.
 	recentUse = 10 * time.Minute
+	// However empty the drive, at most maxUnused images are unused. They take one in unusedShare of its bytes, or more
+	// if they are recent.
+	maxUnused   = 64
+	unusedShare = 10
 	// Unused images leave one in inodeShare of the inodes free.
 	inodeShare = 8
 	// leastInodes is twice the largest reserve of inodes. With few inodes, unpacking leaves a third of them.
@@ -95,7 +99,7 @@ func (c *Cache) countOne(stop <-chan struct{}) bool {
 
 // CheckSpace has unused images removed soon if the drive has filled. It does not block.
 func (c *Cache) CheckSpace() {
-	if c.unusedFiles.Load() > 0 {
+	if c.unusedImages.Load() > 0 {
 		c.wakeUp()
 	}
 }
@@ -128,16 +132,16 @@ func (c *Cache) measure() (m measurement, ok bool) {
 	return m, true
 }
 
-// shrink finishes deletions, and removes whole images while the drive is too full.
+// shrink finishes deletions, and removes whole images while the drive is too full or too many are unused.
 func (c *Cache) shrink(stop <-chan struct{}) {
 	for !isClosed(stop) {
 		var usedBefore time.Time
 		if m, ok := c.measure(); ok {
 			headroom := reserve.Headroom(m.reserveBytes)
 			switch above := m.freeBytes - m.reserveBytes - headroom; {
-			case above < headroom || m.freeInodes < m.inodes/inodeShare:
+			case above < headroom || m.freeInodes < m.inodes/inodeShare || c.unusedImages.Load() > maxUnused:
 				usedBefore = always
-			case above < min(spareBytes, m.totalBytes/spareShare):
+			case above < min(spareBytes, m.totalBytes/spareShare) || c.unusedBytes.Load() > m.totalBytes/unusedShare:
 				usedBefore = time.Now().Add(-recentUse)
 			}
 		}
