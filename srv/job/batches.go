@@ -159,7 +159,7 @@ func (p *batchPage) addTasks(b *dcpb.JobsBatches_Batch) {
 		if t.Version != 0 {
 			t.Reason, t.Sealed = "", nil
 			b.Tasks = append(b.Tasks, t)
-			name(p.rd, p.reply.Nodes, t.Node)
+			p.cfg.nameNode(p.rd, p.reply.Nodes, t.Node)
 		}
 	}
 }

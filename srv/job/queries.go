@@ -181,15 +181,16 @@ func (s *Service) Tasks(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsTasks
 	return list, s.viewJob(ctx, q, func(rd storage.Reader, j *work.Job) {
 		list.Tasks = s.cfg.shownTasks(rd, j, uint32(q.From), page(q))
 		for _, t := range list.Tasks {
-			name(rd, list.Nodes, t.Node)
+			s.cfg.nameNode(rd, list.Nodes, t.Node)
 		}
 		s.cfg.hideOutput(rpc.Principal(q.Header), j, list.Tasks)
 	})
 }
 
-func name(rd storage.Reader, names map[uint64]string, node uint64) {
+func (c *Config) nameNode(rd storage.Reader, names map[uint64]string, node uint64) {
 	if _, known := names[node]; !known && node != 0 {
-		names[node] = job.Node(rd, node).GetName()
+		m, _ := c.Member(dc.NodeID(node)) // it outlasts the record of a removed worker
+		names[node] = cmp.Or(job.Node(rd, node).GetName(), m.Name)
 	}
 }
 
@@ -200,7 +201,7 @@ func (s *Service) Events(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsEven
 		list.Events = job.Events(rd, j.Id, q.From, page(q))
 		for _, batch := range list.Events {
 			for _, e := range batch.Events {
-				name(rd, list.Nodes, e.Node)
+				s.cfg.nameNode(rd, list.Nodes, e.Node)
 			}
 		}
 	})

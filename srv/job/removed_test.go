@@ -1,11 +1,13 @@
 package job_test
 
 import (
+	"strings"
 	"testing"
 	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/job"
+	"missingos/storage"
 )
 
 // removeNode cuts a node off, takes it out of the map, and waits for the end of its lease.
@@ -35,5 +37,38 @@ func TestARemovedNodeIsNeitherListedNorCounted(t *testing.T) {
 		if err != nil || len(tasks) != 2 || tasks[0].Index != 2 {
 			c.t.Errorf("the tasks are %v (%v), want those of the same two nodes", tasks, err)
 		}
+	})
+}
+
+func TestTheRecordsOfARemovedWorkerGoWhenNoLiveJobNamesIt(t *testing.T) {
+	simulate(t, 2, func(c *cluster) {
+		name := c.nodes[0].id.String()
+		c.submit("done env=LIVES=1s constraint=node==" + name + small)
+		c.submit("pinned type=service constraint=node==" + name + small)
+		time.Sleep(time.Minute)
+		c.removeNode(1)
+		c.auth.set(func() { c.auth.members[1] = job.Member{Name: name, Worker: true, Removed: true} })
+		records := func() (n int) {
+			time.Sleep(time.Hour)
+			_ = c.rep.Local(func(r storage.Reader) error {
+				for key := range readRows(r) {
+					n += strings.Count("NU", key[:1])
+				}
+				return nil
+			})
+			return n
+		}
+		if got := records(); got != 4 {
+			c.t.Errorf("there are %d records of nodes while a live job names the removed one, want 4", got)
+		}
+		c.stop("pinned")
+		if got := records(); got != 2 {
+			c.t.Errorf("there are %d records of nodes, want the 2 of the other node", got)
+		}
+		c.changeLeader()
+		if _, names, err := c.jobs.Tasks(c.t.Context(), c.job("done").Id, 0, 1); err != nil || names[1] != name {
+			c.t.Errorf("the nodes of the ended job are %v (%v), want %s", names, err, name)
+		}
+		c.run(ownerOfJobs, "next")
 	})
 }

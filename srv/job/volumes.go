@@ -386,7 +386,7 @@ func (s *Service) RemoveVolume(ctx context.Context, r *dcpb.JobsRemoveVolumeRequ
 	return &dcpb.JobsText{}, t.revokeVolumes(ctx, found)
 }
 
-// sweepVolumes removes the records of jobs that have been purged, and forgets old waits.
+// sweepVolumes removes the records of jobs that have been purged and of removed workers, and forgets old waits.
 func (t *term) sweepVolumes(ctx context.Context) {
 	for t.await(ctx, nil, sweepVolumesEvery); ctx.Err() == nil; t.await(ctx, nil, sweepVolumesEvery) {
 		t.lock()
@@ -406,6 +406,7 @@ func (t *term) sweepVolumes(ctx context.Context) {
 			err = errors.Join(t.sweepDisks(bounded), t.revokeVolumes(bounded, unused))
 			cancel()
 		}
+		t.reportWork(ctx, "remove the records of removed workers", t.forgetWorkers(ctx))
 		t.reportWork(ctx, "remove unused volumes", err)
 		if err != nil && ctx.Err() == nil {
 			t.cfg.Log.Warn("cannot remove the records of unused volumes yet", "err", err)

@@ -46,6 +46,7 @@ type JobsCommand struct {
 	//	*JobsCommand_Upgrade
 	//	*JobsCommand_Volumes
 	//	*JobsCommand_Local
+	//	*JobsCommand_ForgetNodes
 	Op            isJobsCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -224,6 +225,15 @@ func (x *JobsCommand) GetLocal() *work.LocalVolume {
 	return nil
 }
 
+func (x *JobsCommand) GetForgetNodes() *JobsExpire {
+	if x != nil {
+		if x, ok := x.Op.(*JobsCommand_ForgetNodes); ok {
+			return x.ForgetNodes
+		}
+	}
+	return nil
+}
+
 type isJobsCommand_Op interface {
 	isJobsCommand_Op()
 }
@@ -276,6 +286,10 @@ type JobsCommand_Local struct {
 	Local *work.LocalVolume `protobuf:"bytes,31,opt,name=local,proto3,oneof"` // its next state; likewise
 }
 
+type JobsCommand_ForgetNodes struct {
+	ForgetNodes *JobsExpire `protobuf:"bytes,41,opt,name=forget_nodes,json=forgetNodes,proto3,oneof"` // by id, unless their leases have not ended; behind the gate of 0.16
+}
+
 func (*JobsCommand_Begin) isJobsCommand_Op() {}
 
 func (*JobsCommand_Submit) isJobsCommand_Op() {}
@@ -299,6 +313,8 @@ func (*JobsCommand_Upgrade) isJobsCommand_Op() {}
 func (*JobsCommand_Volumes) isJobsCommand_Op() {}
 
 func (*JobsCommand_Local) isJobsCommand_Op() {}
+
+func (*JobsCommand_ForgetNodes) isJobsCommand_Op() {}
 
 // JobsSubmit adds a job, updates a live one of that name, or runs an ended one anew.
 type JobsSubmit struct {
@@ -841,7 +857,7 @@ const file_jobs_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
 	"jobs.proto\x12\rdc.command.v1\x1a\fvolume.proto\x1a\n" +
-	"work.proto\"\xac\x05\n" +
+	"work.proto\"\xec\x05\n" +
 	"\vJobsCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x10\n" +
 	"\x03uid\x18\n" +
@@ -859,7 +875,8 @@ const file_jobs_proto_rawDesc = "" +
 	"\x05purge\x18\x14 \x01(\x04H\x00R\x05purge\x125\n" +
 	"\aupgrade\x18\x15 \x01(\v2\x19.dc.command.v1.JobsSubmitH\x00R\aupgrade\x126\n" +
 	"\avolumes\x18\x1e \x01(\v2\x1a.dc.command.v1.JobsVolumesH\x00R\avolumes\x12/\n" +
-	"\x05local\x18\x1f \x01(\v2\x17.dc.work.v1.LocalVolumeH\x00R\x05localB\x04\n" +
+	"\x05local\x18\x1f \x01(\v2\x17.dc.work.v1.LocalVolumeH\x00R\x05local\x12>\n" +
+	"\fforget_nodes\x18) \x01(\v2\x19.dc.command.v1.JobsExpireH\x00R\vforgetNodesB\x04\n" +
 	"\x02opJ\x04\b\x02\x10\n" +
 	"\"\x84\x02\n" +
 	"\n" +
@@ -954,24 +971,25 @@ var file_jobs_proto_depIdxs = []int32{
 	1,  // 7: dc.command.v1.JobsCommand.upgrade:type_name -> dc.command.v1.JobsSubmit
 	2,  // 8: dc.command.v1.JobsCommand.volumes:type_name -> dc.command.v1.JobsVolumes
 	13, // 9: dc.command.v1.JobsCommand.local:type_name -> dc.work.v1.LocalVolume
-	14, // 10: dc.command.v1.JobsSubmit.version:type_name -> dc.work.v1.Version
-	15, // 11: dc.command.v1.JobsSubmit.shape:type_name -> dc.work.v1.Shape
-	16, // 12: dc.command.v1.JobsSubmit.owner:type_name -> dc.work.v1.Owner
-	17, // 13: dc.command.v1.JobsVolumes.fenced:type_name -> dc.work.v1.Volume
-	17, // 14: dc.command.v1.JobsVolumes.take:type_name -> dc.work.v1.Volume
-	17, // 15: dc.command.v1.JobsVolumes.take_disks:type_name -> dc.work.v1.Volume
-	17, // 16: dc.command.v1.JobsVolumes.forget_disks:type_name -> dc.work.v1.Volume
-	3,  // 17: dc.command.v1.JobsVolumes.expect_sources:type_name -> dc.command.v1.JobsSource
-	3,  // 18: dc.command.v1.JobsVolumes.release_sources:type_name -> dc.command.v1.JobsSource
-	17, // 19: dc.command.v1.JobsVolumes.read_snapshots:type_name -> dc.work.v1.Volume
-	17, // 20: dc.command.v1.JobsSource.volume:type_name -> dc.work.v1.Volume
-	18, // 21: dc.command.v1.JobsReport.outcomes:type_name -> dc.work.v1.Outcome
-	11, // 22: dc.command.v1.JobsExpire.nodes:type_name -> dc.work.v1.Node
-	23, // [23:23] is the sub-list for method output_type
-	23, // [23:23] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	5,  // 10: dc.command.v1.JobsCommand.forget_nodes:type_name -> dc.command.v1.JobsExpire
+	14, // 11: dc.command.v1.JobsSubmit.version:type_name -> dc.work.v1.Version
+	15, // 12: dc.command.v1.JobsSubmit.shape:type_name -> dc.work.v1.Shape
+	16, // 13: dc.command.v1.JobsSubmit.owner:type_name -> dc.work.v1.Owner
+	17, // 14: dc.command.v1.JobsVolumes.fenced:type_name -> dc.work.v1.Volume
+	17, // 15: dc.command.v1.JobsVolumes.take:type_name -> dc.work.v1.Volume
+	17, // 16: dc.command.v1.JobsVolumes.take_disks:type_name -> dc.work.v1.Volume
+	17, // 17: dc.command.v1.JobsVolumes.forget_disks:type_name -> dc.work.v1.Volume
+	3,  // 18: dc.command.v1.JobsVolumes.expect_sources:type_name -> dc.command.v1.JobsSource
+	3,  // 19: dc.command.v1.JobsVolumes.release_sources:type_name -> dc.command.v1.JobsSource
+	17, // 20: dc.command.v1.JobsVolumes.read_snapshots:type_name -> dc.work.v1.Volume
+	17, // 21: dc.command.v1.JobsSource.volume:type_name -> dc.work.v1.Volume
+	18, // 22: dc.command.v1.JobsReport.outcomes:type_name -> dc.work.v1.Outcome
+	11, // 23: dc.command.v1.JobsExpire.nodes:type_name -> dc.work.v1.Node
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_jobs_proto_init() }
@@ -992,6 +1010,7 @@ func file_jobs_proto_init() {
 		(*JobsCommand_Upgrade)(nil),
 		(*JobsCommand_Volumes)(nil),
 		(*JobsCommand_Local)(nil),
+		(*JobsCommand_ForgetNodes)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -59,6 +59,8 @@ func (s *step) run(c *command.JobsCommand) error {
 		s.register(op.Register)
 	case *command.JobsCommand_Expire:
 		s.expire(op.Expire.Nodes)
+	case *command.JobsCommand_ForgetNodes:
+		s.forgetNodes(op.ForgetNodes.Nodes)
 	case *command.JobsCommand_Configure:
 		return s.configure(op.Configure)
 	case *command.JobsCommand_Purge:

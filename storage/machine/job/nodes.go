@@ -45,6 +45,17 @@ func (s *step) expire(nodes []*work.Node) {
 	}
 }
 
+// forgetNodes deletes the records of removed nodes. The leader has seen to it that no live job or local volume names
+// them, and nothing is placed on a node without a lease.
+func (s *step) forgetNodes(nodes []*work.Node) {
+	for _, gone := range nodes {
+		if !Node(s, gone.Id).GetLive() {
+			s.Delete(key(rowNode, gone.Id))
+			s.Delete(key(rowRoom, gone.Id))
+		}
+	}
+}
+
 func (s *step) putNode(n *work.Node) {
 	room := s.room(n.Id)
 	room.Open, room.LostThrough = n.Live && !n.Draining, n.LostThrough
