@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -57,7 +58,7 @@ func composeDown(ctx context.Context, c composeCall) error {
 		err = p.removeVolumes(deleted, kept, removed)
 	}
 	c.pruneImages(p)
-	return errors.Join(err, p.store.Save(), removed.print(c.Stdout, c.JSON))
+	return errors.Join(err, p.store.SaveOrRemove(), removed.print(c.Stdout, c.JSON))
 }
 
 func (p *composeProject) remove(ctx context.Context, removed *table) error {
@@ -145,10 +146,20 @@ func (p *composeProject) removeVolume(source string) error {
 			return fmt.Errorf("%s was not deleted, because the job %s mounts it", source, name)
 		}
 	}
-	if p.store.Disks.SizeMiB[source] > 0 {
-		p.forgetVolume(source)
-	}
+	p.forgetVolumesIn(source)
 	p.showLine("deleting " + source)
 	defer p.showLine("")
 	return os.RemoveAll(p.store.Local(source))
+}
+
+// forgetVolumesIn takes the disks and exclusive volumes of a source that is about to go off `volume ls`. If that fails,
+// the leader does it later.
+func (p *composeProject) forgetVolumesIn(source string) {
+	t, err := p.readTable("jobs/.dc/volumes")
+	for i := 0; err == nil && i < len(t.rows); i++ {
+		name, _ := url.PathUnescape(t.cell(t.rows[i], "volume"))
+		if t.cell(t.rows[i], "state") == "free" && jobspec.Within(name, source) {
+			_ = os.WriteFile(filepath.Join(p.jobs, ".dc/volumes.ctl"), []byte("rm "+url.PathEscape(name)+"\n"), 0)
+		}
+	}
 }

@@ -1,6 +1,7 @@
 package ctl
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -65,23 +66,35 @@ func (p *composeProject) lockIfFree(ctx context.Context) (unlock func(), err err
 	})
 }
 
+// lockOr begins again if `down` has removed the project meanwhile, with its lock.
 func (p *composeProject) lockOr(ctx context.Context, ifHeld func(*os.File) error) (unlock func(), err error) {
-	f, err := p.store.LockFile()
-	if err != nil {
-		return nil, err
+	for range maxLockAttempts {
+		var f *os.File
+		if f, err = p.store.LockFile(); errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ESTALE) {
+			continue
+		} else if err != nil {
+			return nil, err
+		}
+		if err = flock(ctx, f, unix.LOCK_EX|unix.LOCK_NB); errors.Is(err, unix.EWOULDBLOCK) {
+			err = ifHeld(f)
+		}
+		current := false
+		if err == nil {
+			current, err = p.store.IsLockFile(f)
+		}
+		if err == nil && current {
+			if err = p.store.Read(); err == nil {
+				return func() { f.Close() }, nil
+			}
+		}
+		if f.Close(); err != nil && !errors.Is(err, unix.ESTALE) {
+			return nil, err
+		}
 	}
-	if err = flock(ctx, f, unix.LOCK_EX|unix.LOCK_NB); errors.Is(err, unix.EWOULDBLOCK) {
-		err = ifHeld(f)
-	}
-	if err == nil {
-		err = p.store.Read()
-	}
-	if err != nil {
-		f.Close()
-		return nil, err
-	}
-	return func() { f.Close() }, nil
+	return nil, cmp.Or(err, fmt.Errorf("other commands keep removing the project %s; try again", p.name))
 }
+
+const maxLockAttempts = 10
 
 // A composeJob is the job that has a service's name, or a job of `run`.
 type composeJob struct {

@@ -1,10 +1,14 @@
 package compose
 
 import (
+	"errors"
+	"io/fs"
 	"os"
 	"path"
+	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/compose-spec/compose-go/v2/types"
 )
@@ -42,4 +46,42 @@ func (s *Store) Deletable(project *types.Project, orphans bool) (deleted, kept [
 		}
 	}
 	return append(deleted, anonymous...), kept
+}
+
+// SaveOrRemove is Save, but removes the directory of a project that has no services, files or settings left. It must be
+// the last change under the lock, whose file goes too.
+func (s *Store) SaveOrRemove() error {
+	if err := s.Save(); err != nil || len(s.Services)+len(s.Volumes)+len(s.Secrets) > 0 || s.Disks.ByDefault {
+		return err
+	}
+	entries, err := os.ReadDir(s.dir)
+	if err != nil {
+		return err
+	}
+	for _, e := range entries {
+		name := filepath.Join(s.dir, e.Name())
+		if name != s.stateFile() && name != s.lockName() && (!e.IsDir() || os.Remove(name) != nil) {
+			return nil
+		}
+	}
+	if err := errors.Join(os.Remove(s.stateFile()), os.Remove(s.lockName())); err != nil {
+		return err
+	}
+	_ = os.Remove(s.dir) // unless another command has begun meanwhile
+	return nil
+}
+
+// IsLockFile tells whether an open file still is the project's lock, and has not been removed with the project.
+func (s *Store) IsLockFile(f *os.File) (bool, error) {
+	now, err := os.Stat(s.lockName())
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	} else if err != nil {
+		return false, err
+	}
+	held, err := f.Stat()
+	if errors.Is(err, syscall.ESTALE) {
+		return false, nil
+	}
+	return err == nil && os.SameFile(now, held), err
 }

@@ -102,8 +102,10 @@ func (s *Store) LockFile() (*os.File, error) {
 			return nil, err
 		}
 	}
-	return os.OpenFile(filepath.Join(s.dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
+	return os.OpenFile(s.lockName(), os.O_RDWR|os.O_CREATE, 0o600)
 }
+
+func (s *Store) lockName() string { return filepath.Join(s.dir, "lock") }
 
 func (s *Store) stateFile() string { return filepath.Join(s.dir, "state.json") }
 
