@@ -143,6 +143,7 @@ func TestTheNodeImportsNoTree(t *testing.T) {
 		"srv/recovery/recoverypb", "srv/auth/authclient", "srv/auth/cache", "srv/guard",
 		"srv/internal/longlock", "srv/node/internal/staging", "srv/node/internal/survivor",
 		"srv/internal/blockcache", // a full node takes its space back before any tree is open
+		"srv/internal/nodespace",  // trees add their caches to it
 	}
 	for _, p := range packages(t) {
 		for _, imp := range p.Imports {
