@@ -2,7 +2,6 @@ package ctl
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -26,7 +25,7 @@ type composeStep struct {
 	replaced bool        // it gets new tasks in place of earlier ones
 	action   string      // what was done about it; empty while it waits for others
 	job      *composeJob // as last seen; nil without replicas
-	version  int         // that it is to run; 0 for the one with which a new run begins
+	version  int         // that it is to run
 	changed  time.Time   // when its tasks last made progress
 }
 
@@ -163,7 +162,7 @@ func (s *composeStep) submit(ctx context.Context, p *composeProject) (err error)
 
 // start runs a service that has no job, or one that has ended.
 func (s *composeStep) start(ctx context.Context, p *composeProject, old *composeJob) (err error) {
-	s.action, s.version = "started", 0
+	s.action, s.version = "started", 1
 	switch {
 	case old != nil && s.isLike(old) && s.Awaited && old.Phase == "succeeded" && !s.mustRestart:
 		s.action, s.version = "unchanged", old.Version
@@ -236,7 +235,7 @@ func (s *composeStep) look(p *composeProject, byDefault bool) error {
 	if time.Since(s.changed) > defaultWaitSeconds*time.Second/2 && byDefault && p.isStarting(now) {
 		s.changed = time.Now()
 	}
-	s.job, s.version = now, cmp.Or(s.version, now.Version)
+	s.job = now
 	return nil
 }
 

@@ -4,11 +4,35 @@ import (
 	"bytes"
 	"slices"
 
+	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
 	"missingos/storage"
+	"missingos/storage/command"
 	"missingos/storage/machine/job"
 )
+
+// keepsVersions tells whether a run that c begins gets the versions of the last one. A service of Compose does not,
+// unless it is rolled back: `dcctl compose` of 0.15 and earlier fails if what it has started is not at version 1.
+func (t *term) keepsVersions(c *command.JobsCommand) bool {
+	if c.GetSubmit() == nil && c.GetControl() == nil || t.cfg.Formats.Check(dc.Format016) != nil {
+		return false
+	}
+	version := c.GetSubmit().GetVersion()
+	if control := c.GetControl(); control != nil {
+		_ = t.replica.Local(func(rd storage.Reader) error { // the proposal fails too
+			if j := job.ByID(rd, control.Job); j != nil && j.Ended() && control.Verb != work.Control_ROLLBACK {
+				version = job.Spec(rd, j.Id, j.Version)
+			}
+			return nil
+		})
+	}
+	if !bytes.Contains(version.GetSpec(), []byte(composeVariable)) { // most specs need not be parsed
+		return true
+	}
+	spec, err := jobspec.ParseKept(version.Spec, version.Sbatch)
+	return err != nil || spec.Env[composeVariable] == ""
+}
 
 // resolveRollback gives a rollback without a version its number, if the job has had no update since it was stopped. A
 // stop erases what tells the state machine that the latest version is itself a rollback, and a start does not bring

@@ -151,6 +151,22 @@ func TestVersionsAreKeptOnlyOnceTheUpgradeIsFinalized(t *testing.T) {
 	})
 }
 
+func TestAServiceOfComposeStartsAtVersion1AsItsEarlierReleasesExpect(t *testing.T) {
+	simulate(t, 1, func(c *cluster) {
+		const ofCompose = " env=DC_COMPOSE=shop/web"
+		c.deploy("good"+ofCompose, "bad"+ofCompose)
+		c.stop("web")
+		c.mustControl(ownerOfJobs, "web", work.Control_ROLLBACK)
+		c.wantRelease("good", 1, 2, 3)
+		c.stop("web")
+		c.mustControl(ownerOfJobs, "web", work.Control_START)
+		c.wantRelease("good", 1)
+		c.stop("web")
+		c.deploy("better" + ofCompose)
+		c.wantRelease("better", 1)
+	})
+}
+
 func TestABatchJobThatHasEndedIsNotRolledBack(t *testing.T) {
 	simulate(t, 1, func(c *cluster) {
 		c.submit("web" + small)

@@ -150,7 +150,7 @@ func (t *term) upgrade(ctx context.Context) error {
 // do replicates one command and decodes its result.
 func (t *term) do(ctx context.Context, id dc.RequestID, c *command.JobsCommand) (*command.JobsResult, error) {
 	c.Version = job.Version
-	c.KeepVersions = (c.GetSubmit() != nil || c.GetControl() != nil) && t.cfg.Formats.Check(dc.Format016) == nil
+	c.KeepVersions = t.keepsVersions(c)
 	body, err := proto.Marshal(c)
 	if err != nil {
 		return nil, dc.Errorf(dc.Invalid, "job", "", "%w", err)
