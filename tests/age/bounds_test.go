@@ -129,6 +129,7 @@ func TestTheBoundsTellALeakFromACleanUp(t *testing.T) {
 		{"heap srv/topic/queue", func(round int) int { return round * 100_000 }, true},
 		{"series served", func(round int) int { return 1000 + 50*round }, true},
 		{"files new-part", func(round int) int { return round }, true},
+		{"bytes log", func(round int) int { return round * 3_700_000 }, true},
 		{"log-entries g4", func(round int) int { return 1000 * round }, true},
 		{"log-entries g4", func(round int) int { return 8192 + 1000*round%8192 }, false},
 	} {

@@ -101,6 +101,12 @@ life_of_row() {
 	fi
 }
 
+# Its bytes make the Raft log begin to reuse its files early in a run.
+life_of_large_row() {
+	head -c 96K /dev/urandom >"kv/large/$1"
+	rm "$other/kv/large/$1"
+}
+
 life_of_table() {
 	mkdir "kv/$1"
 	printf 'history 1h\nttl 1h\nversions 2\nquota bytes 1M\n' >"kv/$1/.dc/ctl"

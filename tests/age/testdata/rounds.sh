@@ -10,7 +10,7 @@ cd "$mount"
 lanes=(
 	'file=300 large_file=10 snapshot=10 schedule=1 quota=10 trash=10 writeback=10 watch=10 lock_file=300 session=100'
 	'row=400 table=15 message=300 group=100 topic=15 user=2 secret=50 registration=30 rules=3 line=100 query=5'
-	'job=10 kept_job=10 service=1 cron=1 container=1 disk=1 local_volume=1 map=1 project=1 batch=1'
+	'large_row=25 job=10 kept_job=10 service=1 cron=1 container=1 disk=1 local_volume=1 map=1 project=1 batch=1'
 	'bucket=3 kafka=1 etcd=3 login=1 token=3 worker=1 backup=1'
 )
 
@@ -40,7 +40,7 @@ set_up() {
 	echo 'keep 20s' >jobs/.dc/ctl
 	echo 'history-revisions 1000' >lock/.dc/ctl
 
-	mkdir data/{live,bin,fast} kv/live topics/live topics/live/groups/reader lock/{live,members} auth/users/ada
+	mkdir data/{live,bin,fast} kv/{live,large} topics/live topics/live/groups/reader lock/{live,members} auth/users/ada
 	head -c 200K /dev/urandom >"$outside/large"
 	cp "$outside/large" data/live/large
 	echo 'to be or not to be' >data/live/book
