@@ -113,11 +113,12 @@ func (t *term) reportWork(ctx context.Context, table uint64, what string, err er
 }
 
 func (t *term) run(ctx context.Context, c *chore) {
+	what := fmt.Sprintf("run the task %q of its tables", c.what)
 	for ctx.Err() == nil {
 		tables, wait := c.take(t.r.Clock())
 		for _, table := range tables {
 			again, err := c.do(ctx, table)
-			t.reportWork(ctx, table, fmt.Sprintf("run the task %q of its tables", c.what), err)
+			t.reportWork(ctx, table, what, err)
 			if err != nil && ctx.Err() == nil {
 				t.cfg.Log.Warn("a background task of tables failed and will be retried",
 					"chore", c.what, "group", t.r.Group().String(), "table", table, "err", err)

@@ -22,9 +22,10 @@ const (
 
 // chore calls step until the term is over: after as long as it says, when the bell rings, and soon after an error.
 func (t *term) chore(ctx context.Context, name string, b bell, step func(context.Context) (time.Duration, error)) {
+	what := fmt.Sprintf("run the task %q of its topics", name)
 	for quiet := time.Now(); ctx.Err() == nil; {
 		wait, err := step(ctx)
-		t.reportWork(ctx, 0, fmt.Sprintf("run the task %q of its topics", name), err)
+		t.reportWork(ctx, 0, what, err)
 		if err == nil {
 			b.wait(ctx, wait)
 			quiet = time.Now()

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"missingos/srv/dc"
@@ -62,6 +63,8 @@ type Failure struct {
 type Tracker struct {
 	mu     sync.Mutex
 	byKind map[Kind]map[work]*record
+	// inUse is false while there is no record, so that a success on a healthy node takes no lock.
+	inUse atomic.Bool
 }
 
 type work struct {
@@ -87,7 +90,7 @@ func (k Kind) Report(ctx context.Context, log *slog.Logger, what string, err err
 //
 // ctx must be that of the loop and not of the attempt: a failure is forgotten when it ends, as with a leader's term.
 func (k Kind) ReportOn(ctx context.Context, log *slog.Logger, s Subject, what string, err error) {
-	if t := Of(log); t != nil && ctx.Err() == nil {
+	if t := Of(log); t != nil && (err != nil || t.inUse.Load()) && ctx.Err() == nil {
 		t.record(k, work{s, what}, ctx.Done(), err)
 	}
 }
@@ -104,6 +107,7 @@ func (t *Tracker) record(k Kind, w work, over <-chan struct{}, err error) {
 		records = map[work]*record{}
 		t.byKind[k] = records
 	}
+	t.inUse.Store(true)
 	now, r := time.Now(), records[w]
 	if r == nil || r.ended(now) {
 		if r == nil && len(records) >= maxOfAKind && !evict(records, now) {
@@ -160,9 +164,10 @@ func (t *Tracker) Failures() (all []Failure) {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	now := time.Now()
+	now, inUse := time.Now(), false
 	for _, records := range t.byKind {
 		maps.DeleteFunc(records, func(_ work, r *record) bool { return r.ended(now) })
+		inUse = inUse || len(records) > 0
 		for _, r := range records {
 			// A single failure long ago must not keep the notification of an alert open.
 			if r.Lasting || now.Sub(r.last) <= forgetAfter {
@@ -170,6 +175,7 @@ func (t *Tracker) Failures() (all []Failure) {
 			}
 		}
 	}
+	t.inUse.Store(inUse)
 	slices.SortFunc(all, func(a, b Failure) int {
 		return cmp.Or(a.Since.Compare(b.Since), cmp.Compare(a.What, b.What), cmp.Compare(a.Subject.ID, b.Subject.ID))
 	})

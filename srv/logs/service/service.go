@@ -53,6 +53,8 @@ type Service struct {
 	copier  *segment.Copier
 	syslog  *syslog.Server // or nil
 
+	storeWork string // what a write is called in an alert; made once, because writes are frequent
+
 	taskLine func(who dc.Principal, line []byte) // may be nil
 
 	audit   *Service           // nil in the audit itself
@@ -99,7 +101,7 @@ func New(env *tree.Env, cfg Config) (_ *Service, err error) {
 func newService(env *tree.Env, kind string, data segment.Files) *Service {
 	s := &Service{
 		env: env, uid: uint32(os.Geteuid()), archive: &segment.Archive{Files: data, Kind: kind, Self: env.Node},
-		stopping: make(chan struct{}), readers: map[uint32]int{},
+		stopping: make(chan struct{}), readers: map[uint32]int{}, storeWork: "store the lines of its " + kind,
 	}
 	s.held, s.release = context.WithCancel(context.Background())
 	return s
@@ -117,7 +119,7 @@ func (s *Service) open(dir string) {
 	s.store = store.Open(store.Config{
 		Dir: dir, Now: env.Now, Agreed: env.ClockAgreed, Retention: s.retention, Sealed: s.copier.Wake,
 		Space:   func(bytes uint64) error { return env.Disk().Check(bytes) },
-		Removed: func(err error) { s.reportStore("remove the old files of its ", err) },
+		Removed: func(err error) { s.reportStore("remove the old files of its "+s.archive.Kind, err) },
 	})
 	s.workers.Go(s.reportLosses)
 }
@@ -199,7 +201,7 @@ func (s *Service) applyRetention() {
 	if u.First != 0 && s.ageOf(u.First) >= age {
 		err := s.store.Seal()
 		s.noteProblem(err)
-		s.reportStore("seal the files of its ", err)
+		s.reportStore("seal the files of its "+s.archive.Kind, err)
 	}
 	s.store.Expire()
 }
@@ -227,7 +229,7 @@ func (s *Service) sweeps() bool {
 // write stores a batch without regard to the rate limit.
 func (s *Service) write(b *store.Batch) error {
 	err := s.store.Append(b)
-	s.reportStore("store the lines of its ", err)
+	s.reportStore(s.storeWork, err)
 	if s.noteProblem(err); err == nil {
 		s.received.Add(uint64(b.Lines()))
 	}
@@ -239,7 +241,7 @@ func (s *Service) reportStore(what string, err error) {
 	if errors.Is(err, dc.NoSpace) {
 		err = nil
 	}
-	unattended.LocalState.Report(s.held, s.env.Log, what+s.archive.Kind, err)
+	unattended.LocalState.Report(s.held, s.env.Log, what, err)
 }
 
 // noteProblem keeps an error for the status file. Logging it would produce one more line that cannot be stored.
