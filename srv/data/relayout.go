@@ -2,11 +2,13 @@ package data
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/replica"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -21,19 +23,33 @@ const (
 // tendLayouts passes changed layouts down their trees until ctx ends (docs/design/blocks.md#layouts). Queued inodes
 // take turns, so one that waits for another group does not stop the rest.
 func (s *Service) tendLayouts(ctx context.Context, r replica.Replica, t *term) {
+	report := func(ino file.Ino, err error) {
+		subject := unattended.Subject{Group: r.Group(), ID: uint64(ino)}
+		unattended.Files.ReportOn(ctx, s.cfg.Log, subject, "apply changed settings to files", err)
+	}
+	failed := map[file.Ino]bool{}
 	for ino := file.Ino(0); ctx.Err() == nil; {
 		began := time.Now()
 		var err error
 		if ino, err = nextRelayout(r, ino); ino != 0 {
 			err = s.relayoutStep(ctx, r, ino)
 		}
-		s.report(ctx, r, "apply changed settings to files", err)
+		report(ino, err)
+		if err != nil && ctx.Err() == nil && !errors.Is(err, dc.WrongEpoch) {
+			s.cfg.Log.Warn("cannot apply changed settings to files yet", "group", r.Group(), "inode", ino, "err", err)
+		}
+		delete(failed, ino)
 		switch {
 		case err != nil:
+			failed[ino] = true
 			retry.Sleep(ctx, relayoutBackoff)
 		case ino != 0:
 			retry.Sleep(ctx, min(time.Since(began), relayoutBackoff))
 		default:
+			for gone := range failed { // they have left the queue without a step
+				report(gone, nil)
+			}
+			clear(failed)
 			select {
 			case <-ctx.Done():
 			case <-t.relayout:

@@ -227,7 +227,7 @@ func (t *term) expireLease(ctx context.Context, c *command.KeyLeaseRevoke) {
 		if errors.Is(err, dc.KeyLeaseNotFound) {
 			err = nil
 		}
-		t.reportWork("end expired leases", err)
+		t.reportWork(uint64(c.Id), "end expired leases", err)
 		if err == nil || !retry.Sleep(ctx, retryAfter) {
 			return
 		}

@@ -48,15 +48,14 @@ func (t *term) takeDueSessions() (due []uint64, next time.Time) {
 
 // expireSession proposes the end of a session, under one id, until it has been applied (observe) or the term is over.
 func (t *term) expireSession(ctx context.Context, c *command.LockEndSession) {
+	const what = "end expired sessions"
+	defer t.reportWork(c.Session, what, nil) // it may also end in another way
 	for id := t.replica.NewID(); ctx.Err() == nil && t.hasSession(c.Session); {
 		attempt, cancel := context.WithTimeout(ctx, proposeTimeout)
 		_, err := t.do(attempt, id, c)
 		cancel()
-		if !t.hasSession(c.Session) {
-			err = nil // it may have ended in another way
-		}
-		t.reportWork("end expired sessions", err)
 		if t.hasSession(c.Session) {
+			t.reportWork(c.Session, what, err)
 			retry.Sleep(ctx, retryAfter)
 		}
 	}

@@ -2,6 +2,7 @@ package lock
 
 import (
 	"context"
+	"hash/maphash"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -45,7 +46,7 @@ type term struct {
 	watches atomic.Int64
 	gate    *gate.Gate
 
-	reportWork func(what string, err error) // records the outcome of housekeeping
+	reportWork func(id uint64, what string, err error) // records the outcome for one session, lease or lock
 
 	dirs        *shortlease.Dirs
 	shortLeases shortlease.Table
@@ -66,6 +67,9 @@ type term struct {
 	woken   chan struct{} // holds one token when there is news for run
 	closer  chan struct{} // likewise for expireSessions, when a deadline may have come closer
 }
+
+// pathSeed makes a number of the path of a lock, for reportWork.
+var pathSeed = maphash.MakeSeed()
 
 // A lease is how long a session may still be silent.
 type lease struct {
@@ -88,8 +92,8 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 		replica: r, lean: s.lean, over: ctx.Done(), leases: map[uint64]*lease{}, reap: map[uint64]bool{}, due: map[string]int64{},
 		waiters: map[waiter]chan struct{}{}, woken: make(chan struct{}, 1), crowded: true,
 		keyLeases: newKeyLeases(), closer: make(chan struct{}, 1),
-		reportWork: func(what string, err error) {
-			unattended.Locks.ReportOn(ctx, s.log, unattended.Subject{Group: r.Group()}, what, err)
+		reportWork: func(id uint64, what string, err error) {
+			unattended.Locks.ReportOn(ctx, s.log, unattended.Subject{Group: r.Group(), ID: id}, what, err)
 		},
 	}
 	t.keyCommands, t.keyScans = semaphore.NewWeighted(keyCommandSlots), semaphore.NewWeighted(keyScans)
@@ -287,7 +291,7 @@ func (t *term) work() (work []func(context.Context), next time.Time) {
 func (t *term) reapOne(id uint64) func(context.Context) {
 	return func(ctx context.Context) {
 		res, err := t.do(ctx, t.replica.NewID(), &command.LockReap{Session: id})
-		t.reportWork("release the locks of ended sessions", err)
+		t.reportWork(id, "release the locks of ended sessions", err)
 		if err != nil {
 			retry.Sleep(ctx, retryAfter)
 			return
@@ -304,7 +308,7 @@ func (t *term) advance(path string) func(context.Context) {
 	at := t.due[path]
 	return func(ctx context.Context) {
 		res, err := t.do(ctx, t.replica.NewID(), &command.LockAdvance{Path: path})
-		t.reportWork("grant locks to their waiters", err)
+		t.reportWork(maphash.String(pathSeed, path), "grant locks to their waiters", err)
 		if err != nil || res.More {
 			retry.Sleep(ctx, retryAfter/10)
 			return
