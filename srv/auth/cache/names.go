@@ -65,6 +65,9 @@ func (c *Cache) RefreshNames(ctx context.Context) error {
 		have = append(have, page.Hash)
 	}
 	all, err := source.Accounts(ctx, have)
+	if err == nil { // followNames is not woken again after another caller has succeeded
+		unattended.Cluster.Report(ctx, c.cfg.Log, fetchNames, nil)
+	}
 	if err != nil || all.Version == old.Version {
 		return err
 	}
@@ -75,7 +78,9 @@ func (c *Cache) RefreshNames(ctx context.Context) error {
 	}
 	c.names.Store(namesOf(all))
 	chans.Wake(c.newNames)
-	if err := writeChecked(filepath.Join(c.cfg.Dir, namesFile), all); err != nil {
+	err = writeChecked(filepath.Join(c.cfg.Dir, namesFile), all)
+	unattended.LocalState.Report(context.WithoutCancel(ctx), c.cfg.Log, "save its copy of the names of users", err)
+	if err != nil {
 		c.cfg.Log.Warn("cannot save the names of users; after a restart they are fetched again", "err", err)
 	}
 	return nil
@@ -107,7 +112,7 @@ func (c *Cache) followNames(ctx context.Context) {
 		case <-c.wakeNames:
 		}
 		err := c.RefreshNames(ctx)
-		unattended.Cluster.Report(ctx, c.cfg.Log, "fetch the names of users", err)
+		unattended.Cluster.Report(ctx, c.cfg.Log, fetchNames, err)
 		if err != nil && ctx.Err() == nil {
 			c.cfg.Log.Debug("fetch the names of users", "err", err)
 		}

@@ -44,6 +44,12 @@ func (c *Cache) Hear(sent time.Time, r *dcpb.MetaHeartbeatReply) {
 	}
 }
 
+// The work of the cache, as alerts name it.
+const (
+	fetchPolicy = "fetch the policy and the logins"
+	fetchNames  = "fetch the names of users"
+)
+
 // Run fetches what heartbeats have announced, until ctx ends.
 func (c *Cache) Run(ctx context.Context) {
 	var following sync.WaitGroup
@@ -63,7 +69,7 @@ func (c *Cache) Run(ctx context.Context) {
 		case <-c.wake:
 		}
 		err := c.Refresh(ctx)
-		unattended.Cluster.Report(ctx, c.cfg.Log, "fetch the policy and the logins", err)
+		unattended.Cluster.Report(ctx, c.cfg.Log, fetchPolicy, err)
 		if err != nil && ctx.Err() == nil {
 			c.cfg.Log.Debug("fetch rules and logins", "err", err)
 		}
@@ -86,6 +92,9 @@ func (c *Cache) Refresh(ctx context.Context) error {
 	rules, err := c.cfg.Leader.Rules(ctx)
 	if err == nil {
 		standing, err = c.cfg.Leader.Standing(ctx, c.cfg.Node)
+	}
+	if err == nil { // Run is not woken again after another caller has succeeded
+		unattended.Cluster.Report(ctx, c.cfg.Log, fetchPolicy, nil)
 	}
 	if !c.install(asked, rules, standing) {
 		return err
