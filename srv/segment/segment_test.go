@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"log/slog"
 	"maps"
 	"os"
 	"path/filepath"
@@ -16,6 +17,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/unattended"
 )
 
 // memory is /dc/data. It fails all calls from the number failFrom on, if that is set.
@@ -87,6 +89,7 @@ func start(t *testing.T, m *memory, name string, keep Retention) *node {
 		Sealed:    func() []File { n.mu.Lock(); defer n.mu.Unlock(); return slices.Clone(n.sealed) },
 		Retention: func() Retention { return keep },
 		Sweeps:    func() bool { return name == "n1" },
+		Log:       unattended.Track(slog.New(slog.DiscardHandler)),
 	})
 	ctx, stop := context.WithCancel(t.Context())
 	n.stop = stop

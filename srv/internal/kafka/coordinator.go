@@ -45,7 +45,7 @@ func newCoordinators(stopped <-chan struct{}, running *sync.WaitGroup) *coordina
 	return &coordinators{stopped: stopped, running: running, turn: semaphore.NewWeighted(1)}
 }
 
-func (cs *coordinators) get(ctx context.Context, topics *client.Topics) (*coordinator, error) {
+func (cs *coordinators) get(ctx context.Context, cfg *Config) (*coordinator, error) {
 	if cs.turn.Acquire(ctx, 1) != nil {
 		return nil, kerr.NotCoordinator
 	}
@@ -57,21 +57,21 @@ func (cs *coordinators) get(ctx context.Context, topics *client.Topics) (*coordi
 			return cs.current, nil
 		}
 	}
-	epoch, over, err := topics.Coordinate(ctx)
+	epoch, over, err := cfg.Topics.Coordinate(ctx)
 	if err != nil {
 		return nil, kerr.NotCoordinator
 	}
-	members, err := topics.SavedMembers(ctx)
+	members, err := cfg.Topics.SavedMembers(ctx)
 	if err != nil {
 		return nil, kerr.NotCoordinator
 	}
 	co := &coordinator{
-		Coordinator: group.Restore(members), epoch: epoch, over: over, topics: topics,
+		Coordinator: group.Restore(members), epoch: epoch, over: over, topics: cfg.Topics,
 		saving: semaphore.NewWeighted(1), unsaved: map[string]*command.KafkaMember{},
 	}
 	cs.current = co
 	term, end := context.WithCancel(context.Background())
-	cs.running.Go(func() { co.keepSaving(term) })
+	cs.running.Go(func() { co.keepSaving(term, cfg.Log) })
 	cs.running.Go(func() {
 		defer end()
 		defer co.Close()
@@ -91,7 +91,7 @@ func (c *conn) coordinatorOf(ctx context.Context, name, member string) (*coordin
 		strings.ContainsAny(name, "/\x00") || !utf8.ValidString(name) {
 		return nil, who, kerr.InvalidGroupID
 	}
-	co, err := c.coordinators.get(ctx, c.cfg.Topics)
+	co, err := c.coordinators.get(ctx, &c.cfg)
 	return co, who, err
 }
 

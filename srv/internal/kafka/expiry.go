@@ -30,7 +30,7 @@ func (s *Server) expireGroups(ctx context.Context, cs *coordinators) {
 		if !s.finalized() {
 			continue
 		}
-		co, err := cs.get(ctx, s.cfg.Topics)
+		co, err := cs.get(ctx, &s.cfg)
 		const what = "remove unused Kafka consumer groups"
 		if err != nil { // another node is the coordinator
 			unattended.Topics.Report(ctx, s.cfg.Log, what, nil)

@@ -19,7 +19,7 @@ import (
 // listGroups is sent to every broker, and only the coordinator has any.
 func (c *conn) listGroups(ctx context.Context, r *kmsg.ListGroupsRequest) kmsg.Response {
 	response := kmsg.NewPtrListGroupsResponse()
-	co, err := c.coordinators.get(ctx, c.cfg.Topics)
+	co, err := c.coordinators.get(ctx, &c.cfg)
 	if err != nil {
 		if node, err := c.cfg.Topics.Coordinator(ctx); err != nil || node == c.cfg.Node {
 			response.ErrorCode = kerr.CoordinatorLoadInProgress.Code

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"log/slog"
 	"math"
 	"slices"
 	"strings"
@@ -39,7 +38,7 @@ func withPartitions(t *testing.T, test func(p *partitioned)) {
 		p := &partitioned{t: t, world: topictest.New(t)}
 		p.conn = &conn{Server: New(Config{
 			Node: 1, Topics: p.world.Client(1), Now: time.Now, Formats: p.world.Formats(),
-			Log: slog.New(slog.DiscardHandler), Authorize: func(dc.Principal, dc.Verb, string) error { return nil },
+			Log: p.world.Log, Authorize: func(dc.Principal, dc.Verb, string) error { return nil },
 		})}
 		p.fetchMemory = p.fetchPool.ShareOf(0)
 		p.d, _ = p.cfg.Topics.Create(t.Context(), "t", 0o755)

@@ -3,6 +3,7 @@ package kafka
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"maps"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/unattended"
 	"missingos/storage/command"
 )
 
@@ -22,14 +24,21 @@ const (
 )
 
 // keepSaving stores the changes that no request waits for, such as the end of a session.
-func (co *coordinator) keepSaving(ctx context.Context) {
+func (co *coordinator) keepSaving(ctx context.Context, log *slog.Logger) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-co.Changed():
 		}
-		for co.save(ctx) != nil {
+		for {
+			err := co.save(ctx)
+			if !errors.Is(err, dc.Unsupported) { // it waits for the upgrade to be finalized
+				unattended.Topics.Report(ctx, log, "save the members of Kafka consumer groups", err)
+			}
+			if err == nil {
+				break
+			}
 			if !retry.Sleep(ctx, saveRetry) {
 				return
 			}

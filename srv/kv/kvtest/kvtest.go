@@ -5,6 +5,7 @@ package kvtest
 import (
 	"cmp"
 	"context"
+	"log/slog"
 	"math/rand/v2"
 	"strings"
 	"sync"
@@ -16,6 +17,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/dcpb"
 	"missingos/srv/kv"
 	"missingos/srv/meta/metatest"
@@ -47,6 +49,9 @@ type World struct {
 	// Trash hears of the tables that go to the trash.
 	Trash metatest.Trash
 
+	// Log is the service's. It writes nothing, and records the failures of background work.
+	Log *slog.Logger
+
 	mu     sync.Mutex
 	queued map[dc.GroupID][]func() // proposals whose callers have given up
 
@@ -59,8 +64,9 @@ type World struct {
 // New starts so many groups, on as many nodes. The caller must Close them.
 func New(groups int) *World {
 	w := &World{local: rpc.NewLocal(), queued: map[dc.GroupID][]func(){}}
+	w.Log = unattended.Track(slog.New(slog.DiscardHandler))
 	peers := w.Client()
-	kind := kv.New(kv.Config{Replicas: w, Peers: peers, Descriptors: peers, Leases: true}).Kind()
+	kind := kv.New(kv.Config{Replicas: w, Peers: peers, Descriptors: peers, Leases: true, Log: w.Log}).Kind()
 	kind.Register(w.local)
 	dcpb.RegisterMetaServer(w.local, w)
 	dcpb.RegisterDroppedServer(w.local, &w.Trash)

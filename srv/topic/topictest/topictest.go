@@ -4,6 +4,7 @@ package topictest
 
 import (
 	"context"
+	"log/slog"
 	"maps"
 	"slices"
 	"sync"
@@ -15,6 +16,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/dcpb"
 	"missingos/srv/meta/metatest"
 	"missingos/srv/replica"
@@ -47,6 +49,11 @@ type World struct {
 	// Latency is how many nanoseconds each proposal takes.
 	Latency atomic.Int64
 
+	// Log is the service's. It writes nothing, and records the failures of background work.
+	Log *slog.Logger
+	// Broken fails all proposals.
+	Broken atomic.Bool
+
 	local   *rpc.Local
 	service *topic.Service
 	names   names
@@ -55,8 +62,9 @@ type World struct {
 // New makes one whose groups all have leaders.
 func New(t testing.TB) *World {
 	w := &World{Replica: map[dc.GroupID]*replica.Memory{}, local: rpc.NewLocal(), names: names{all: map[string]client.Descriptor{}}}
+	w.Log = unattended.Track(slog.New(slog.DiscardHandler))
 	w.service = topic.New(topic.Config{
-		Descriptors: &w.names, Post: w.Client(1), Format013: w.format013, Formats: w.Formats(),
+		Descriptors: &w.names, Post: w.Client(1), Format013: w.format013, Formats: w.Formats(), Log: w.Log,
 		Local: func(g dc.GroupID) (replica.Replica, bool) { return w.Replica[g], true },
 		Allowed: func() error {
 			if w.OldNode.Load() {
@@ -132,6 +140,8 @@ func (d disk) Propose(ctx context.Context, id dc.RequestID, body []byte) ([]byte
 	switch {
 	case len(body) > dc.MaxCommandBytes:
 		panic("topictest: a command that no real group would take")
+	case d.w.Broken.Load():
+		return nil, dc.Errorf(dc.Internal, "", "", "the replica is broken")
 	case d.w.Full.Load() == uint64(d.Group()) && !replica.IsFreeing(ctx):
 		return nil, dc.Errorf(dc.NoSpace, "", "", "")
 	}
