@@ -17,6 +17,7 @@ const (
 	Blocks        Kind = "block-maintenance-failing"
 	Replicas      Kind = "replica-maintenance-failing"
 	Tasks         Kind = "task-cleanup-failing"
+	Trims         Kind = "trim-failing"
 	LocalState    Kind = "local-state-failing"
 	Archive       Kind = "archive-failing"
 	SpanExport    Kind = "span-export-failing"
@@ -43,6 +44,7 @@ var actions = map[Kind]string{
 	Blocks:        "see `dcctl disk ls` and `dcctl data status`, and read `dcctl log`",
 	Replicas:      checkNode,
 	Tasks:         "remove on that node what is in the way, such as a mount or an immutable file; see `dcctl log`",
+	Trims:         "read `dmesg` on that node, and restart the jobs that have the disk, so that it is mounted again",
 	LocalState:    checkNode,
 	Archive:       "see with `dcctl data status` that /dc/data has space and can be written from that node",
 	SpanExport:    "repair the collector, or correct `dcd run --otlp`",

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"maps"
 	"os"
@@ -15,6 +16,7 @@ import (
 	"missingos/scheduler/driver/internal/mounter"
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
+	"missingos/srv/dc/unattended"
 )
 
 const (
@@ -249,9 +251,20 @@ func (s *Set) Measure() map[string]mounter.Usage {
 		}
 		if reply, err := d.ask(ctx, mounter.Measure); err == nil {
 			all[d.source] = reply.Usage
+			d.reportTrim(reply.Untrimmed)
 		} else if errors.As(err, new(refusal)) {
 			d.device.fail(err)
 		}
 	}
 	return all
+}
+
+// reportTrim records how the mounter's last trim went. The failure ends with the mount.
+func (d *Disk) reportTrim(problem string) {
+	var err error
+	if problem != "" {
+		err = fmt.Errorf("%s: %s", d.source, problem)
+	}
+	unattended.Trims.ReportOn(d.device.life, d.set.cfg.Log, unattended.Subject{ID: d.image.ino},
+		"give back the space of files that were deleted on a disk volume", err)
 }

@@ -107,6 +107,7 @@ func (m *mounter) do(op Op) (reply Reply, _ error) {
 		err = fs.sync()
 	case fs != nil && op == Measure:
 		reply.Usage, err = fs.measure()
+		reply.Untrimmed = fs.trimmer.problem()
 	case fs != nil && op == Unmount:
 		err = fs.unmount()
 	default:

@@ -60,6 +60,8 @@ type Reply struct {
 	Err   string `json:",omitempty"`
 	Note  string `json:",omitempty"` // of Mount: what a check has done
 	Usage Usage  `json:",omitzero"`
+	// Untrimmed, of Measure, is the error of the last trim. A mounter of release 0.15 leaves it empty.
+	Untrimmed string `json:",omitempty"`
 }
 
 // Usage is what df(1) says. SizeBytes is what is used and what is available.

@@ -3,10 +3,14 @@ package mounter
 import (
 	"cmp"
 	"context"
+	"errors"
 	"math/rand/v2"
 	"os"
+	"sync/atomic"
 	"time"
 	"unsafe"
+
+	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc/retry"
 )
@@ -30,6 +34,9 @@ type trimmer struct {
 
 	seen    []groupState
 	changed map[int]time.Time // groups, with when their last change was seen
+
+	failed  error        // the first error of the present pass
+	failure atomic.Value // a string: the error of the last pass, or ""
 }
 
 func startTrimmer(fs *filesystem) *trimmer {
@@ -42,7 +49,7 @@ func startTrimmer(fs *filesystem) *trimmer {
 		// Blocks become free just after the journal's write, so there is one more pass after the last.
 		for last, beforeLast := "none", "none"; retry.Sleep(ctx, trimEvery); {
 			written := fs.counter("session_write_kbytes")
-			if written != beforeLast {
+			if written != beforeLast || t.problem() != "" {
 				t.pass(ctx)
 			}
 			last, beforeLast = written, last
@@ -68,7 +75,7 @@ func (t *trimmer) trimChanged(ctx context.Context) (bytesEach int64) {
 		if time.Since(at) > changedFor {
 			delete(t.changed, g)
 		}
-		_ = Trim(t.fs.top, int64(g)*bytesEach, bytesEach) // as in pass
+		t.trim(int64(g)*bytesEach, bytesEach)
 	}
 	return bytesEach
 }
@@ -76,6 +83,7 @@ func (t *trimmer) trimChanged(ctx context.Context) (bytesEach int64) {
 // pass trims all groups, which can take minutes, and the changed ones first and in between. It begins at a random one,
 // so that short mounts of a large disk reach all in time. Unused ones come last: only e2fsck makes one of a used one.
 func (t *trimmer) pass(ctx context.Context) {
+	t.failed = nil
 	size, _ := t.fs.imageBytes() // 0 if the disk has failed
 	each, changedAt := cmp.Or(t.trimChanged(ctx), groupBytes), time.Now()
 	groups := (size + each - 1) / each
@@ -83,7 +91,7 @@ func (t *trimmer) pass(ctx context.Context) {
 	for _, unused := range []bool{false, true} {
 		for i := int64(0); i < groups && ctx.Err() == nil; i++ {
 			if g := (first + i) % groups; unused == (g < int64(len(t.seen)) && t.seen[g].unused) {
-				_ = Trim(t.fs.top, g*each, each) // the file system may end before its image
+				t.trim(g*each, each)
 			}
 			if time.Since(changedAt) > trimEvery {
 				t.trimChanged(ctx)
@@ -91,6 +99,24 @@ func (t *trimmer) pass(ctx context.Context) {
 			}
 		}
 	}
+	if t.failed != nil {
+		t.failure.Store(t.failed.Error())
+	} else {
+		t.failure.Store("")
+	}
+}
+
+func (t *trimmer) trim(off, length int64) {
+	// EINVAL: the file system ends before its image.
+	if err := Trim(t.fs.top, off, length); !errors.Is(err, unix.EINVAL) {
+		t.failed = cmp.Or(t.failed, err)
+	}
+}
+
+// problem tells why the last pass has failed, or is empty. It may be called during a pass.
+func (t *trimmer) problem() string {
+	text, _ := t.failure.Load().(string)
+	return text
 }
 
 func (t *trimmer) finish() {
