@@ -48,7 +48,9 @@ func (t *term) watchBackups(ctx context.Context) {
 	for ctx.Err() == nil {
 		wait := checkBackupsEvery
 		once, cancel := context.WithTimeout(ctx, dc.OpTimeout)
-		if nextMs, err := t.recordBackupAlerts(once, backupjob.Name); err == nil { // else the next round does it
+		nextMs, err := t.recordBackupAlerts(once, backupjob.Name)
+		t.reportWork(ctx, "record the alerts of backups", err)
+		if err == nil { // else the next round does it
 			wait = time.Duration(min(wait.Milliseconds(), max(1, nextMs-t.replica.Clock()))) * time.Millisecond
 		}
 		cancel()

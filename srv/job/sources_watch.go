@@ -39,14 +39,14 @@ func (t *term) watchSources(ctx context.Context) {
 		began := time.Now()
 		if t.cfg.expectsSources() {
 			adopted = adopted || t.expectHeld(ctx) == nil
-			t.lookAtSources(ctx)
+			t.reportWork(ctx, "check the sources of volumes", t.lookAtSources(ctx))
 		}
 		t.await(ctx, nil, min(max(watchSourcesEvery, watchSourcesPause*time.Since(began)), sweepVolumesEvery))
 	}
 }
 
 // lookAtSources releases those whose holders have gone without a report, and notes the missing ones.
-func (t *term) lookAtSources(ctx context.Context) {
+func (t *term) lookAtSources(ctx context.Context) error {
 	held := map[*command.JobsSource]bool{}
 	_ = t.replica.Local(func(rd storage.Reader) error { // it fails when the term has ended
 		for s := range job.Sources(rd) {
@@ -59,8 +59,8 @@ func (t *term) lookAtSources(ctx context.Context) {
 		bounded, cancel := context.WithTimeout(ctx, releaseTimeout)
 		found, err := t.cfg.Files.Find(bounded, string(s.Name))
 		switch cancel(); {
-		case err != nil: // other alerts tell of that
-			return
+		case err != nil:
+			return err
 		case found.lacks(s.Volume), isHeld && s.Volume.Dir && !found.is(s.Volume):
 			missing = append(missing, s)
 		case !isHeld:
@@ -68,7 +68,7 @@ func (t *term) lookAtSources(ctx context.Context) {
 		}
 	}
 	t.missingSources.Store(&missing)
-	_ = t.releaseSources(ctx, t.dropAwaited(released, nil)) // the next look tries again
+	return t.releaseSources(ctx, t.dropAwaited(released, nil))
 }
 
 // expectHeld records the sources of tasks that have run since before the cluster had the format of 0.15.
