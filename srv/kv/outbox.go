@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 	"missingos/storage"
@@ -165,8 +164,8 @@ func (t *term) runOutbox(ctx context.Context) {
 }
 
 func (t *term) sendOutcomes(ctx context.Context, g uint64) {
-	what := "send the outcomes of transactions to group " + dc.GroupID(g).String()
-	defer t.reportWork(ctx, 0, what, nil)
+	const what = "send the outcomes of transactions to another group"
+	defer t.reportWork(ctx, g, what, nil)
 	for ctx.Err() == nil {
 		outcomes, more := t.outbox.due(g)
 		if !more {
@@ -175,10 +174,10 @@ func (t *term) sendOutcomes(ctx context.Context, g uint64) {
 		if len(outcomes) == 0 {
 			retry.Sleep(ctx, finishDelay)
 		} else if _, err := t.carry(ctx, g, &command.KVFinish{Outcomes: outcomes}); err == nil {
-			t.reportWork(ctx, 0, what, nil)
+			t.reportWork(ctx, g, what, nil)
 			t.delivered(g, outcomes)
 		} else { // aborts would pile up without a bound
-			t.reportWork(ctx, 0, what, err)
+			t.reportWork(ctx, g, what, err)
 			t.outbox.remove(g, func(o *command.KVOutcome) bool { return o.Revision == 0 })
 			retry.Sleep(ctx, resolveAfter)
 		}

@@ -107,9 +107,9 @@ func (c *chore) take(nowMs int64) (tables []uint64, wait time.Duration) {
 	return tables, time.Duration(waitMs) * time.Millisecond
 }
 
-// reportWork records the outcome of background work. table is 0 for that of the whole group.
-func (t *term) reportWork(ctx context.Context, table uint64, what string, err error) {
-	unattended.Tables.ReportOn(ctx, t.cfg.Log, unattended.Subject{Group: t.r.Group(), ID: table}, what, err)
+// reportWork records the outcome of background work. id is a table, another group, or 0 for the whole group.
+func (t *term) reportWork(ctx context.Context, id uint64, what string, err error) {
+	unattended.Tables.ReportOn(ctx, t.cfg.Log, unattended.Subject{Group: t.r.Group(), ID: id}, what, err)
 }
 
 func (t *term) run(ctx context.Context, c *chore) {
