@@ -30,6 +30,9 @@ func (s *Service) Batch(ctx context.Context, r *dcpb.LockBatchRequest) (*command
 			return nil, err
 		}
 	}
+	if err := t.awaitOverdue(ctx, func() leaseUse { return leaseUseOfChange(r.Batch) }); err != nil {
+		return nil, err
+	}
 	if err := s.authorizeBatch(t, r); err != nil {
 		return nil, err
 	}

@@ -7,7 +7,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dcpb"
 	"missingos/srv/lock"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
@@ -73,6 +75,55 @@ func TestAKeyLeaseEndsOnTimeWhileManyOthersWaitForTheirEnd(t *testing.T) {
 		"file": func(t *testing.T, w leaseWorld) {
 			_, err := w.files.Stat(t.Context(), "etcd/mine")
 			wantKind(t, err, dc.NotFound)
+		},
+		"append to the file": func(t *testing.T, w leaseWorld) {
+			f, err := w.files.Put(t.Context(), "etcd/mine", client.LockPut{Value: []byte("new"), Append: true})
+			if w.check(err); f.Size != 3 {
+				t.Errorf("the key has %d bytes", f.Size)
+			}
+		},
+		"write to the open file": func(t *testing.T, w leaseWorld) {
+			_, err := w.files.Put(t.Context(), "etcd/mine", client.LockPut{MustExist: true})
+			wantKind(t, err, dc.NotFound)
+		},
+		"batch": func(t *testing.T, w leaseWorld) {
+			h := &dcpb.Header{Group: uint64(group), Principal: &dcpb.Principal{Node: 1}}
+			h.Client, h.Seq, h.IssuedMs = 99, 1, time.Now().UnixMilli()
+			put := &command.LockChange{Put: &command.LockPut{Path: "etcd/mine", MustExist: true}}
+			batch := &command.LockBatch{Changes: []*command.LockChange{put}}
+			_, err := w.svc.Batch(t.Context(), &dcpb.LockBatchRequest{Header: h, Batch: batch})
+			w.check(err)
+			w.wantKeys()
+		},
+		"create the file": func(t *testing.T, w leaseWorld) {
+			_, err := w.files.Create(t.Context(), "etcd/mine", false, 0o644)
+			w.check(err)
+			w.wantKeys("mine")
+		},
+		"chmod": func(t *testing.T, w leaseWorld) {
+			wantKind(t, w.files.SetAttr(t.Context(), "etcd/mine", new(uint32(0o600)), nil, nil, nil), dc.NotFound)
+		},
+		"remove": func(t *testing.T, w leaseWorld) {
+			wantKind(t, w.files.Remove(t.Context(), "etcd/mine", false), dc.NotFound)
+		},
+		"rename": func(t *testing.T, w leaseWorld) {
+			wantKind(t, w.files.Rename(t.Context(), "etcd/mine", "etcd/other", false), dc.NotFound)
+		},
+		"condition": func(t *testing.T, w leaseWorld) {
+			r, err := w.files.Txn(t.Context(), client.LockTxn{
+				If: []client.LockCondition{{Path: "etcd/mine", Present: true}},
+			})
+			if w.check(err); r.Then {
+				t.Error("the key is present")
+			}
+		},
+		"read in a batch of transactions": func(t *testing.T, w leaseWorld) {
+			read := client.LockTxn{Then: []client.LockOp{{Verb: client.LockReadOp, Path: "etcd/mine"}}}
+			for _, r := range w.files.Txns(t.Context(), []client.LockTxn{read, read}) {
+				if w.check(r.Err); !r.Result.Reads[0].Absent {
+					t.Errorf("got %v", r.Result.Reads)
+				}
+			}
 		},
 		"directory": func(t *testing.T, w leaseWorld) {
 			files, err := w.files.List(t.Context(), "etcd", "", 10)

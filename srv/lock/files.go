@@ -229,6 +229,9 @@ func (s *Service) Txn(ctx context.Context, r *dcpb.LockTxnRequest) (*dcpb.LockTx
 		return nil, err
 	}
 	c := s.txnCommand(p, r)
+	if err := t.awaitOverdue(ctx, func() leaseUse { return leaseUseOfTxns(c) }); err != nil {
+		return nil, err
+	}
 	res, err := s.txn(ctx, t, rpc.RequestID(r.Header), p, c)
 	if err != nil {
 		return nil, err

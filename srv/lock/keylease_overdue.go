@@ -180,3 +180,41 @@ func leaseUseOfDir(dir string) leaseUse {
 		return parent == dir
 	}}
 }
+
+// leaseUseOfChange is for system calls. A write detaches a key from its lease, and so would keep an expired value.
+func leaseUseOfChange(op any) (use leaseUse) {
+	switch op := op.(type) {
+	case *command.LockCreate:
+		return leaseUseOfFiles(op.Path)
+	case *command.LockPut:
+		return leaseUseOfFiles(op.Path)
+	case *command.LockSetAttr:
+		return leaseUseOfFiles(op.Path)
+	case *command.LockRename:
+		return leaseUseOfFiles(op.From, op.To)
+	case *command.LockRemove:
+		if op.Dir {
+			return leaseUseOfDir(op.Path)
+		}
+		return leaseUseOfFiles(op.Path)
+	case *command.LockBatch:
+		for _, c := range op.Changes {
+			if c.Put != nil {
+				use.paths = append(use.paths, c.Put.Path)
+			}
+		}
+	}
+	return use
+}
+
+func leaseUseOfTxns(txns ...*command.LockTxn) (use leaseUse) {
+	for _, x := range txns {
+		for _, c := range x.Conditions {
+			use.paths = append(use.paths, c.Path)
+		}
+		for _, o := range slices.Concat(x.Then, x.Otherwise) {
+			use.paths = append(use.paths, o.Path)
+		}
+	}
+	return use
+}

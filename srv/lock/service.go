@@ -152,6 +152,9 @@ func (s *Service) change(
 ) (*dcpb.LockChangeReply, error) {
 	t, _, err := s.admit(name, h)
 	if err == nil {
+		err = t.awaitOverdue(ctx, func() leaseUse { return leaseUseOfChange(op) })
+	}
+	if err == nil {
 		err = s.authorize(t, name, h, op)
 	}
 	if err != nil {

@@ -34,6 +34,9 @@ func (s *Service) Txns(ctx context.Context, r *dcpb.LockTxnsRequest) (*dcpb.Lock
 		}
 		c.Txns = append(c.Txns, x)
 	}
+	if err := t.awaitOverdue(ctx, func() leaseUse { return leaseUseOfTxns(c.Txns...) }); err != nil {
+		return nil, err
+	}
 	var res *command.LockResult
 	if r.ReadOnly {
 		res, err = s.readTxns(ctx, t, c)
