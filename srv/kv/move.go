@@ -208,7 +208,8 @@ func (t *term) move(ctx context.Context, asked *move) error {
 	}
 	m := res.Move
 	t.mover.follow(nil, m)
-	if err := t.copyLive(ctx, m); err != nil {
+	var times kv.Times
+	if err := t.copyLive(ctx, m, &times); err != nil {
 		return err
 	}
 	// The records of replacements stay with this leader, so none may be under way when the range changes its group.
@@ -220,7 +221,7 @@ func (t *term) move(ctx context.Context, asked *move) error {
 	}
 	defer replaceable()
 	frozen := time.Now()
-	if m, err = t.release(ctx, m); err != nil {
+	if m, err = t.release(ctx, m, &times); err != nil {
 		return err
 	}
 	replaceable()
@@ -232,19 +233,36 @@ func (t *term) move(ctx context.Context, asked *move) error {
 }
 
 // copyLive copies a range while it is written, until the target lacks little.
-func (t *term) copyLive(ctx context.Context, m *command.KVMove) error {
+func (t *term) copyLive(ctx context.Context, m *command.KVMove, times *kv.Times) error {
 	if _, err := t.carry(ctx, m.Target, &command.KVMoveStep{Step: command.KVMoveStep_ARRIVE, Move: m}); err != nil {
 		return err
 	}
 	var after []byte
+	sendsTimes := t.cfg.Formats.Check(dc.Format016) == nil
 	_, err := t.fill(ctx, m, func(rd storage.Reader, c *command.KVMoveStep) bool {
 		c.Records, after = kv.Records(rd, m, after, pageBytes)
-		c.First = true
+		if c.First = true; sendsTimes {
+			times.Note(rd, m.Table, c.Records)
+		}
 		return after != nil
 	})
 	for round, keys := 0, fewKeys+1; err == nil && round < catchUps && keys > fewKeys; round++ {
-		keys, err = t.catchUp(ctx, m, 0)
+		if err = t.sendTimes(ctx, m, times); err == nil {
+			keys, err = t.catchUp(ctx, m, 0)
+		}
 	}
+	return err
+}
+
+// sendTimes copies the times of the table's marks, so that few are left for when the range is frozen.
+func (t *term) sendTimes(ctx context.Context, m *command.KVMove, times *kv.Times) error {
+	if times.From == 0 {
+		return nil
+	}
+	_, err := t.fill(ctx, m, func(rd storage.Reader, c *command.KVMoveStep) (more bool) {
+		c.Records, more = times.Next(rd)
+		return more
+	})
 	return err
 }
 
@@ -269,7 +287,7 @@ func (t *term) catchUp(ctx context.Context, m *command.KVMove, touches uint64) (
 }
 
 // release freezes a range, copies the rest, and gives the range up.
-func (t *term) release(ctx context.Context, m *command.KVMove) (*command.KVMove, error) {
+func (t *term) release(ctx context.Context, m *command.KVMove, times *kv.Times) (*command.KVMove, error) {
 	brief, cancel := context.WithTimeout(ctx, frozenAtMost)
 	defer cancel()
 	res, err := t.step(brief, command.KVMoveStep_FREEZE, m)
@@ -285,7 +303,10 @@ func (t *term) release(ctx context.Context, m *command.KVMove) (*command.KVMove,
 	}
 	from := "" // a holder that the source knows to have lost its lock must not write at the target
 	counted, err := t.fill(brief, m, func(rd storage.Reader, c *command.KVMoveStep) bool {
-		size := 0
+		size, more := 0, false
+		if c.Records, more = times.Next(rd); more {
+			return true
+		}
 		for f := range storage.Fences(rd, from) {
 			if from = f.Lock; size >= pageBytes {
 				return true
@@ -297,7 +318,7 @@ func (t *term) release(ctx context.Context, m *command.KVMove) (*command.KVMove,
 	if err != nil {
 		return nil, err
 	}
-	res, err = t.step(ctx, command.KVMoveStep_RELEASE, &command.KVMove{Id: m.Id, Range: counted})
+	res, err = t.step(ctx, command.KVMoveStep_RELEASE, &command.KVMove{Id: m.Id, Range: counted, MarksFrom: times.From})
 	return res.GetMove(), err
 }
 

@@ -3026,10 +3026,13 @@ type KVMove struct {
 	Start         []byte                 `protobuf:"bytes,5,opt,name=start,proto3" json:"start,omitempty"`
 	End           []byte                 `protobuf:"bytes,6,opt,name=end,proto3" json:"end,omitempty"`
 	Hashed        bool                   `protobuf:"varint,7,opt,name=hashed,proto3" json:"hashed,omitempty"`
-	Range         *KVRange               `protobuf:"bytes,8,opt,name=range,proto3" json:"range,omitempty"`                       // as the source had it at the last step
-	Revision      uint64                 `protobuf:"varint,9,opt,name=revision,proto3" json:"revision,omitempty"`                // of the source when it released the range
-	Oldest        uint64                 `protobuf:"varint,10,opt,name=oldest,proto3" json:"oldest,omitempty"`                   // revision from which on the range's history is whole
-	ClockMs       int64                  `protobuf:"varint,160,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"` // of the source when it released the range
+	Range         *KVRange               `protobuf:"bytes,8,opt,name=range,proto3" json:"range,omitempty"`                             // as the source had it at the last step
+	Revision      uint64                 `protobuf:"varint,9,opt,name=revision,proto3" json:"revision,omitempty"`                      // of the source when it released the range
+	Oldest        uint64                 `protobuf:"varint,10,opt,name=oldest,proto3" json:"oldest,omitempty"`                         // revision from which on the range's history is whole
+	ClockMs       int64                  `protobuf:"varint,160,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`       // of the source when it released the range
+	MarksFrom     uint64                 `protobuf:"varint,161,opt,name=marks_from,json=marksFrom,proto3" json:"marks_from,omitempty"` // of RELEASE: the target has the times of the marks before this revision. Format 0.16
+	Marks         []*KVRecord            `protobuf:"bytes,162,rep,name=marks,proto3" json:"marks,omitempty"`                           // the later ones, without their keys
+	TrimmedMs     int64                  `protobuf:"varint,163,opt,name=trimmed_ms,json=trimmedMs,proto3" json:"trimmed_ms,omitempty"` // of the source when it released the range
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3137,6 +3140,27 @@ func (x *KVMove) GetOldest() uint64 {
 func (x *KVMove) GetClockMs() int64 {
 	if x != nil {
 		return x.ClockMs
+	}
+	return 0
+}
+
+func (x *KVMove) GetMarksFrom() uint64 {
+	if x != nil {
+		return x.MarksFrom
+	}
+	return 0
+}
+
+func (x *KVMove) GetMarks() []*KVRecord {
+	if x != nil {
+		return x.Marks
+	}
+	return nil
+}
+
+func (x *KVMove) GetTrimmedMs() int64 {
+	if x != nil {
+		return x.TrimmedMs
 	}
 	return 0
 }
@@ -4666,6 +4690,7 @@ type KVTable struct {
 	Restoring      bool                   `protobuf:"varint,132,opt,name=restoring,proto3" json:"restoring,omitempty"`                                // in the trash: the rows of removers are being put back
 	Removers       []uint64               `protobuf:"fixed64,134,rep,packed,name=removers,proto3" json:"removers,omitempty"`                          // the last that have tried to drop the table
 	Reverify       bool                   `protobuf:"varint,133,opt,name=reverify,proto3" json:"reverify,omitempty"`                                  // the group has lost writes, so the home must search the unique indexes for duplicates again
+	TrimmedMs      int64                  `protobuf:"varint,160,opt,name=trimmed_ms,json=trimmedMs,proto3" json:"trimmed_ms,omitempty"`               // the latest time of a mark that is not stored any more. Format 0.16
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -4978,6 +5003,13 @@ func (x *KVTable) GetReverify() bool {
 		return x.Reverify
 	}
 	return false
+}
+
+func (x *KVTable) GetTrimmedMs() int64 {
+	if x != nil {
+		return x.TrimmedMs
+	}
+	return 0
 }
 
 // KVRange is a stored range of a table that was split. It ends where the next one starts.
@@ -5499,7 +5531,7 @@ const file_kv_table_proto_rawDesc = "" +
 	"\aindexes\x18d \x03(\v2\x1a.dc.command.v1.KVIndexSpecR\aindexes\"8\n" +
 	"\x06KVTold\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x18\n" +
-	"\aedition\x18\x02 \x01(\x04R\aedition\"\x9c\x02\n" +
+	"\aedition\x18\x02 \x01(\x04R\aedition\"\x8c\x03\n" +
 	"\x06KVMove\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\x04R\x06source\x12\x16\n" +
@@ -5512,7 +5544,12 @@ const file_kv_table_proto_rawDesc = "" +
 	"\brevision\x18\t \x01(\x04R\brevision\x12\x16\n" +
 	"\x06oldest\x18\n" +
 	" \x01(\x04R\x06oldest\x12\x1a\n" +
-	"\bclock_ms\x18\xa0\x01 \x01(\x03R\aclockMs\"\xef\x02\n" +
+	"\bclock_ms\x18\xa0\x01 \x01(\x03R\aclockMs\x12\x1e\n" +
+	"\n" +
+	"marks_from\x18\xa1\x01 \x01(\x04R\tmarksFrom\x12.\n" +
+	"\x05marks\x18\xa2\x01 \x03(\v2\x17.dc.command.v1.KVRecordR\x05marks\x12\x1e\n" +
+	"\n" +
+	"trimmed_ms\x18\xa3\x01 \x01(\x03R\ttrimmedMs\"\xef\x02\n" +
 	"\n" +
 	"KVMoveStep\x122\n" +
 	"\x04step\x18\x01 \x01(\x0e2\x1e.dc.command.v1.KVMoveStep.StepR\x04step\x12)\n" +
@@ -5648,7 +5685,7 @@ const file_kv_table_proto_rawDesc = "" +
 	"\aemptied\x18\f \x01(\bR\aemptied\x12\x1c\n" +
 	"\ttemporary\x18\r \x01(\bR\ttemporary\x12\x1c\n" +
 	"\treserving\x18\x0e \x01(\bR\treserving\x12\x14\n" +
-	"\x05edits\x18\x10 \x01(\fR\x05editsJ\x04\b\x0f\x10\x10\"\xc3\t\n" +
+	"\x05edits\x18\x10 \x01(\fR\x05editsJ\x04\b\x0f\x10\x10\"\xe3\t\n" +
 	"\aKVTable\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x18\n" +
@@ -5696,7 +5733,9 @@ const file_kv_table_proto_rawDesc = "" +
 	"\x0eremoved_cursor\x18\x83\x01 \x01(\fR\rremovedCursor\x12\x1d\n" +
 	"\trestoring\x18\x84\x01 \x01(\bR\trestoring\x12\x1b\n" +
 	"\bremovers\x18\x86\x01 \x03(\x06R\bremovers\x12\x1b\n" +
-	"\breverify\x18\x85\x01 \x01(\bR\breverify\"\xb6\x03\n" +
+	"\breverify\x18\x85\x01 \x01(\bR\breverify\x12\x1e\n" +
+	"\n" +
+	"trimmed_ms\x18\xa0\x01 \x01(\x03R\ttrimmedMs\"\xb6\x03\n" +
 	"\aKVRange\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x14\n" +
@@ -5889,46 +5928,47 @@ var file_kv_table_proto_depIdxs = []int32{
 	64,  // 62: dc.command.v1.KVTell.safeguards:type_name -> dc.command.v1.Safeguards
 	62,  // 63: dc.command.v1.KVTell.indexes:type_name -> dc.command.v1.KVIndexSpec
 	53,  // 64: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
-	1,   // 65: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
-	32,  // 66: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
-	34,  // 67: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
-	35,  // 68: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
-	12,  // 69: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
-	37,  // 70: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
-	21,  // 71: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
-	18,  // 72: dc.command.v1.KVPart.txn:type_name -> dc.command.v1.KVTxn
-	4,   // 73: dc.command.v1.KVPart.table_perm:type_name -> dc.command.v1.KVOwner
-	42,  // 74: dc.command.v1.KVPart.vote:type_name -> dc.command.v1.KVVote
-	50,  // 75: dc.command.v1.KVVote.then:type_name -> dc.command.v1.KVResult
-	50,  // 76: dc.command.v1.KVVote.otherwise:type_name -> dc.command.v1.KVResult
-	41,  // 77: dc.command.v1.KVPrepare.parts:type_name -> dc.command.v1.KVPart
-	47,  // 78: dc.command.v1.KVPrepare.finish:type_name -> dc.command.v1.KVOutcome
-	35,  // 79: dc.command.v1.KVPrepare.fence:type_name -> dc.command.v1.KVFence
-	44,  // 80: dc.command.v1.KVIntents.intents:type_name -> dc.command.v1.KVIntent
-	41,  // 81: dc.command.v1.KVDecide.parts:type_name -> dc.command.v1.KVPart
-	63,  // 82: dc.command.v1.KVDecide.refusal:type_name -> dc.command.v1.Refusal
-	47,  // 83: dc.command.v1.KVFinish.outcomes:type_name -> dc.command.v1.KVOutcome
-	51,  // 84: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
-	21,  // 85: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
-	51,  // 86: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
-	32,  // 87: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
-	37,  // 88: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
-	39,  // 89: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
-	42,  // 90: dc.command.v1.KVResult.votes:type_name -> dc.command.v1.KVVote
-	47,  // 91: dc.command.v1.KVResult.outcomes:type_name -> dc.command.v1.KVOutcome
-	50,  // 92: dc.command.v1.KVResult.txns:type_name -> dc.command.v1.KVResult
-	20,  // 93: dc.command.v1.KVResult.reads:type_name -> dc.command.v1.KVRead
-	63,  // 94: dc.command.v1.KVResult.refusal:type_name -> dc.command.v1.Refusal
-	65,  // 95: dc.command.v1.KVTable.indexes:type_name -> dc.command.v1.KVIndex
-	65,  // 96: dc.command.v1.KVTable.dropped_indexes:type_name -> dc.command.v1.KVIndex
-	64,  // 97: dc.command.v1.KVTable.safeguards:type_name -> dc.command.v1.Safeguards
-	66,  // 98: dc.command.v1.KVTable.kept:type_name -> dc.command.v1.KVKeptValues
-	2,   // 99: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
-	100, // [100:100] is the sub-list for method output_type
-	100, // [100:100] is the sub-list for method input_type
-	100, // [100:100] is the sub-list for extension type_name
-	100, // [100:100] is the sub-list for extension extendee
-	0,   // [0:100] is the sub-list for field type_name
+	34,  // 65: dc.command.v1.KVMove.marks:type_name -> dc.command.v1.KVRecord
+	1,   // 66: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
+	32,  // 67: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
+	34,  // 68: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
+	35,  // 69: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
+	12,  // 70: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
+	37,  // 71: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
+	21,  // 72: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
+	18,  // 73: dc.command.v1.KVPart.txn:type_name -> dc.command.v1.KVTxn
+	4,   // 74: dc.command.v1.KVPart.table_perm:type_name -> dc.command.v1.KVOwner
+	42,  // 75: dc.command.v1.KVPart.vote:type_name -> dc.command.v1.KVVote
+	50,  // 76: dc.command.v1.KVVote.then:type_name -> dc.command.v1.KVResult
+	50,  // 77: dc.command.v1.KVVote.otherwise:type_name -> dc.command.v1.KVResult
+	41,  // 78: dc.command.v1.KVPrepare.parts:type_name -> dc.command.v1.KVPart
+	47,  // 79: dc.command.v1.KVPrepare.finish:type_name -> dc.command.v1.KVOutcome
+	35,  // 80: dc.command.v1.KVPrepare.fence:type_name -> dc.command.v1.KVFence
+	44,  // 81: dc.command.v1.KVIntents.intents:type_name -> dc.command.v1.KVIntent
+	41,  // 82: dc.command.v1.KVDecide.parts:type_name -> dc.command.v1.KVPart
+	63,  // 83: dc.command.v1.KVDecide.refusal:type_name -> dc.command.v1.Refusal
+	47,  // 84: dc.command.v1.KVFinish.outcomes:type_name -> dc.command.v1.KVOutcome
+	51,  // 85: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
+	21,  // 86: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
+	51,  // 87: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
+	32,  // 88: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
+	37,  // 89: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
+	39,  // 90: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
+	42,  // 91: dc.command.v1.KVResult.votes:type_name -> dc.command.v1.KVVote
+	47,  // 92: dc.command.v1.KVResult.outcomes:type_name -> dc.command.v1.KVOutcome
+	50,  // 93: dc.command.v1.KVResult.txns:type_name -> dc.command.v1.KVResult
+	20,  // 94: dc.command.v1.KVResult.reads:type_name -> dc.command.v1.KVRead
+	63,  // 95: dc.command.v1.KVResult.refusal:type_name -> dc.command.v1.Refusal
+	65,  // 96: dc.command.v1.KVTable.indexes:type_name -> dc.command.v1.KVIndex
+	65,  // 97: dc.command.v1.KVTable.dropped_indexes:type_name -> dc.command.v1.KVIndex
+	64,  // 98: dc.command.v1.KVTable.safeguards:type_name -> dc.command.v1.Safeguards
+	66,  // 99: dc.command.v1.KVTable.kept:type_name -> dc.command.v1.KVKeptValues
+	2,   // 100: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
+	101, // [101:101] is the sub-list for method output_type
+	101, // [101:101] is the sub-list for method input_type
+	101, // [101:101] is the sub-list for extension type_name
+	101, // [101:101] is the sub-list for extension extendee
+	0,   // [0:101] is the sub-list for field type_name
 }
 
 func init() { file_kv_table_proto_init() }

@@ -3090,6 +3090,34 @@ func (m *KVMove) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.TrimmedMs != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.TrimmedMs))
+		i--
+		dAtA[i] = 0xa
+		i--
+		dAtA[i] = 0x98
+	}
+	if len(m.Marks) > 0 {
+		for iNdEx := len(m.Marks) - 1; iNdEx >= 0; iNdEx-- {
+			size, err := m.Marks[iNdEx].MarshalToSizedBufferVT(dAtA[:i])
+			if err != nil {
+				return 0, err
+			}
+			i -= size
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+			i--
+			dAtA[i] = 0xa
+			i--
+			dAtA[i] = 0x92
+		}
+	}
+	if m.MarksFrom != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.MarksFrom))
+		i--
+		dAtA[i] = 0xa
+		i--
+		dAtA[i] = 0x88
+	}
 	if m.ClockMs != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.ClockMs))
 		i--
@@ -4641,6 +4669,13 @@ func (m *KVTable) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.TrimmedMs != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.TrimmedMs))
+		i--
+		dAtA[i] = 0xa
+		i--
+		dAtA[i] = 0x80
 	}
 	if len(m.Removers) > 0 {
 		for iNdEx := len(m.Removers) - 1; iNdEx >= 0; iNdEx-- {
@@ -6571,6 +6606,18 @@ func (m *KVMove) SizeVT() (n int) {
 	if m.ClockMs != 0 {
 		n += 2 + protohelpers.SizeOfVarint(uint64(m.ClockMs))
 	}
+	if m.MarksFrom != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.MarksFrom))
+	}
+	if len(m.Marks) > 0 {
+		for _, e := range m.Marks {
+			l = e.SizeVT()
+			n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+		}
+	}
+	if m.TrimmedMs != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.TrimmedMs))
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -7289,6 +7336,9 @@ func (m *KVTable) SizeVT() (n int) {
 	}
 	if len(m.Removers) > 0 {
 		n += 2 + protohelpers.SizeOfVarint(uint64(len(m.Removers)*8)) + len(m.Removers)*8
+	}
+	if m.TrimmedMs != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.TrimmedMs))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -14201,6 +14251,78 @@ func (m *KVMove) UnmarshalVT(dAtA []byte) error {
 					break
 				}
 			}
+		case 161:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field MarksFrom", wireType)
+			}
+			m.MarksFrom = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.MarksFrom |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 162:
+			if wireType != 2 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Marks", wireType)
+			}
+			var msglen int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				msglen |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			if msglen < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			postIndex := iNdEx + msglen
+			if postIndex < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			if postIndex > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.Marks = append(m.Marks, &KVRecord{})
+			if err := m.Marks[len(m.Marks)-1].UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
+				return err
+			}
+			iNdEx = postIndex
+		case 163:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field TrimmedMs", wireType)
+			}
+			m.TrimmedMs = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.TrimmedMs |= int64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -18850,6 +18972,25 @@ func (m *KVTable) UnmarshalVT(dAtA []byte) error {
 				}
 			} else {
 				return fmt.Errorf("proto: wrong wireType = %d for field Removers", wireType)
+			}
+		case 160:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field TrimmedMs", wireType)
+			}
+			m.TrimmedMs = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.TrimmedMs |= int64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
 			}
 		default:
 			iNdEx = preIndex

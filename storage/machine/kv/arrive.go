@@ -36,7 +36,7 @@ func (s *stage) arrive(m *command.KVMove) error {
 		return err
 	}
 	if s.Record.Ranges == 1 { // the group has nothing of the table, so no part of its history is missing
-		s.Record.Oldest = 0
+		s.Record.Oldest, s.Record.TrimmedMs = 0, 0
 	}
 	g := gap
 	if !bytes.Equal(g.Start, m.Start) {
@@ -94,14 +94,19 @@ func (s *stage) file(g *Range, rec *command.KVRecord, first bool) {
 		s.Record.Flat = s.Record.Flat && bytes.IndexByte(key, '/') < 0
 	case rowUndo:
 		stored, revision := takeUndo(rec.Key)
+		k := markKey(stored, revision)
 		if rec.Gone {
-			s.tx.Delete(markKey(stored, revision))
+			if mark, ok := s.tx.Get(k); ok && s.nowMs != 0 {
+				s.keepTime(k, mark)
+			}
+			s.tx.Delete(k)
 			break
 		}
-		s.tx.Set(markKey(stored, revision), rec.Mark)
-		if s.Record.Trimmed = min(s.Record.Trimmed, revision); s.Record.TrimMs == 0 || s.Record.TrimMs > s.tx.Clock()+trimPauseMs {
-			s.trimAt(s.tx.Clock() + trimPauseMs)
-		}
+		s.tx.Set(k, rec.Mark)
+		s.trimFrom(revision)
+	case rowMark:
+		s.keepTime(rec.Key, rec.Value)
+		return
 	case rowVersion:
 		s.Record.Versions = max(s.Record.Versions, 1) // so that they go with their rows
 	case rowRemoved:
@@ -156,6 +161,7 @@ func (s *stage) adopt(m *command.KVMove, g *Range) {
 	s.renew(g)
 	s.voidVerdicts()
 	s.adoptText()
+	s.adoptTimes(m)
 	s.countCommit() // its rows may have a part of a transaction that ran in one group
 	s.Record.Rows += uint64(g.Rows)
 	s.Record.Bytes += uint64(g.Bytes)

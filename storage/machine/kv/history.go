@@ -74,8 +74,7 @@ func (a applier) markTime(table uint64) {
 	if err != nil || s.Record.HistoryMs == 0 {
 		return
 	}
-	atMs := tuple.AppendUint(nil, uint64(max(a.nowMs, s.state.ClockMs)))
-	s.tx.Set(markKey(tablePrefix(table), s.nextRevision()), append(atMs, markOther))
+	s.tx.Set(markKey(tablePrefix(table), s.nextRevision()), timeMark(uint64(max(a.nowMs, s.state.ClockMs))))
 	if s.Record.TrimMs == 0 {
 		s.trimAt(s.tx.Clock() + s.Record.HistoryMs)
 	}
@@ -83,18 +82,34 @@ func (a applier) markTime(table uint64) {
 	s.flush()
 }
 
-// timeOf returns the time of a table's last mark up to a revision; 0 if none is kept.
+// timeOf returns the latest time of a table's marks up to a revision, trimmed ones included; 0 if it had none.
 func timeOf(r storage.Reader, table, revision uint64) (atMs int64) {
-	prefix := tablePrefix(table)
-	span := storage.Span{Start: markKey(prefix, loadTable(r, table).Trimmed), End: markKey(prefix, revision+1)}
-	if span.Reverse = true; bytes.Compare(span.Start, span.End) >= 0 {
-		return 0
+	prefix, t := tablePrefix(table), loadTable(r, table)
+	span := storage.Span{Start: markKey(prefix, t.Trimmed), End: markKey(prefix, revision+1), Reverse: true}
+	atMs = t.TrimmedMs
+	for searched := 0; searched < maxEntriesSearched && bytes.Compare(span.Start, span.End) < 0; searched++ {
+		marked := uint64(0)
+		for k, v := range r.Scan(span) {
+			at, _, _ := tuple.TakeUint(v)
+			_, marked = takeMark(k)
+			atMs = max(atMs, int64(at))
+			break
+		}
+		// An earlier mark has a later time only if it is from a group whose clock is ahead. See revisionAfter.
+		if int64(marked/1000) <= atMs {
+			break
+		}
+		span.End = markKey(prefix, marked)
 	}
-	for _, v := range r.Scan(span) {
-		at, _, _ := tuple.TakeUint(v)
-		return int64(at)
+	return atMs
+}
+
+// trimFrom follows the arrival of a mark, which may be older than all others.
+func (s *stage) trimFrom(revision uint64) {
+	s.Record.Trimmed = min(s.Record.Trimmed, revision)
+	if soonMs := s.tx.Clock() + trimPauseMs; s.Record.TrimMs == 0 || s.Record.TrimMs > soonMs {
+		s.trimAt(soonMs)
 	}
-	return 0
 }
 
 // trimAt puts the table into the index of expiries, under the empty key; 0 takes it out.
@@ -125,7 +140,9 @@ func (s *stage) trim() {
 			next = now
 			break
 		}
-		old = append(old, bytes.Clone(k))
+		if old = append(old, bytes.Clone(k)); s.nowMs != 0 {
+			s.Record.TrimmedMs = max(s.Record.TrimmedMs, int64(at))
+		}
 	}
 	for _, k := range old {
 		stored, revision := takeMark(k)

@@ -82,7 +82,7 @@ func (a applier) leave(m *command.KVMove) (*command.KVResult, error) {
 	return res, err
 }
 
-// goOn does a step at the source after LEAVE. Only the id of asked counts, and for RELEASE its totals.
+// goOn does a step at the source after LEAVE. Only the id of asked counts, and for RELEASE its totals and marks.
 func (a applier) goOn(step command.KVMoveStep_Step, asked *command.KVMove) (*command.KVResult, error) {
 	m := Outgoing(a.tx)
 	if m.GetId() != asked.Id {
@@ -92,7 +92,7 @@ func (a applier) goOn(step command.KVMoveStep_Step, asked *command.KVMove) (*com
 	s, err := a.stage(opMove, m.Table)
 	switch {
 	case err == nil:
-		if err := s.goOn(step, m, asked.Range); err != nil {
+		if err := s.goOn(step, m, asked); err != nil {
 			return nil, err
 		}
 		s.flush()
@@ -110,14 +110,15 @@ func (a applier) goOn(step command.KVMoveStep_Step, asked *command.KVMove) (*com
 
 func moveOver() error { return dc.Errorf(dc.Stale, opMove, "", "the move was called off") }
 
-func (s *stage) goOn(step command.KVMoveStep_Step, m *command.KVMove, counted *command.KVRange) error {
+func (s *stage) goOn(step command.KVMoveStep_Step, m, asked *command.KVMove) error {
 	g, state := s.RangeAt(m.Start), m.Range.State // once it is called off, the range may be split and merged
 	underWay := state == command.KVRange_LEAVING || state == command.KVRange_FROZEN
 	switch {
 	case step == command.KVMoveStep_FREEZE && underWay:
 		g.State = command.KVRange_FROZEN
 	case step == command.KVMoveStep_RELEASE && state == command.KVRange_FROZEN && !s.lentIn(partOf(m)):
-		s.release(m, g, counted)
+		s.release(m, g, asked.Range)
+		s.releaseTimes(m, asked.MarksFrom)
 	case step == command.KVMoveStep_CALL_OFF && underWay:
 		g.State, s.Record.Leaving = command.KVRange_SERVED, false
 	case step == command.KVMoveStep_FINISH && state == command.KVRange_RELEASED:
