@@ -171,6 +171,7 @@ func TestEveryOperationAsksThePolicy(t *testing.T) {
 		{"getxattr", dc.VerbRead, "t/d/f", getxattr},
 		{"removexattr", dc.VerbWrite, "t/d/f", func() error { return unix.Removexattr(f, "user.a") }},
 		{"create", dc.VerbWrite, "t/d/g", func() error { return tryOpen(d+"/g", unix.O_CREAT|unix.O_WRONLY) }},
+		{"mknod", dc.VerbWrite, "t/d/n", func() error { return unix.Mknod(d+"/n", unix.S_IFREG|0o666, 0) }},
 		{"create to read", dc.VerbRead, "t/d/r", func() error { return tryOpen(d+"/r", unix.O_CREAT|unix.O_RDWR) }},
 		{"rename what is not readable", dc.VerbRead, "t/d/g", func() error { return unix.Rename(d+"/g", d+"/h") }},
 		{"rename from above a rule", dc.VerbWrite, "t/d/h/x", func() error { return unix.Rename(d+"/h", d+"/i") }},
@@ -185,6 +186,15 @@ func TestEveryOperationAsksThePolicy(t *testing.T) {
 		auth.deny(op.verb, "t/d/other")
 		wantErrno(t, op.name+" under another rule", op.do(), nil)
 	}
+}
+
+func TestAFileWithoutAttributesIgnoresTheExpiryOfACopiedRow(t *testing.T) {
+	root, auth := mountWithLogins(t, map[string]synth.Node{"c": synth.Ctl("t/c", synth.CtlSpec{})})
+	set := func(name string) error { return unix.Setxattr(root+"/t/c", name, []byte("2030-01-02T15:04:05Z"), 0) }
+	wantErrno(t, "the expiry", set("user.dc.expires"), nil)
+	wantErrno(t, "another attribute", set("user.a"), unix.ENOTSUP)
+	auth.deny(dc.VerbWrite, "t/c")
+	wantErrno(t, "without write", set("user.dc.expires"), unix.EACCES)
 }
 
 func TestQuestionNeedsOnlyRead(t *testing.T) {

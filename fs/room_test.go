@@ -66,6 +66,14 @@ func (d *memory) List(_ context.Context, after string, limit int) ([]synth.DirEn
 	return list[at:min(len(list), at+limit)], nil
 }
 
+func (d *memory) Mknod(ctx context.Context, name string, mode uint32) (synth.Node, error) {
+	n, h, err := d.Create(ctx, name, 0, mode)
+	if err == nil {
+		h.Release()
+	}
+	return n, err
+}
+
 func (d *memory) Create(_ context.Context, name string, flags, mode uint32) (synth.Node, synth.Handle, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

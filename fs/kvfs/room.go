@@ -289,6 +289,17 @@ func (d *dir) Create(ctx context.Context, name string, flags, mode uint32) (synt
 	return d.createRow(ctx, join(d.path, segmentOf(name)), flags, mode)
 }
 
+// Mknod implements synth.Mknoder.
+func (d *dir) Mknod(ctx context.Context, name string, mode uint32) (synth.Node, error) {
+	n, h, err := d.Create(ctx, name, unix.O_RDONLY|unix.O_EXCL, mode)
+	if err != nil {
+		return nil, err
+	}
+	h.Release()
+	n.(*row).creator.Take(ctx) // no open follows, so the caller's next stat must ask the store
+	return n, nil
+}
+
 // KeyToCreate implements synth.DeferringCreator. In a sticky directory the kernel judges the owner that the answer to
 // CREATE names (fs.protected_regular), and that may be another user who has made the row a moment before.
 func (d *dir) KeyToCreate(ctx context.Context, name string) string {

@@ -17,8 +17,12 @@ const (
 	xattrVersion = "user.dc.version"
 	xattrAt      = "user.dc.at"
 	xattrTTL     = "user.dc.ttl"
-	xattrExpires = "user.dc.expires"
+	xattrExpires = synth.ExpiresXattr
 )
+
+// lateCopyTTL is the life of a row whose time of expiry has passed when it is set. A tool that copies a saved row back
+// goes on to set its mode and times, or renames it.
+const lateCopyTTL = 10 * time.Second
 
 // A row is a file of a table.
 type row struct {
@@ -131,12 +135,16 @@ func (f *row) Listxattr(context.Context) ([]string, error) {
 	if r := f.sight.last.Load(); r == nil || r.Expires.IsZero() {
 		return nil, nil
 	}
+	if s, ok := f.store.(expirySetter); !ok || !s.KeepsExpiries() { // a node of 0.15 would refuse it on the copy
+		return nil, nil
+	}
 	return []string{xattrExpires}, nil
 }
 
 // An expirySetter is a Store that takes the time at which a row expires.
 type expirySetter interface {
 	SetExpiry(ctx context.Context, t client.Descriptor, key string, at time.Time) error
+	KeepsExpiries() bool
 }
 
 var _ expirySetter = (*client.KV)(nil)
@@ -153,6 +161,9 @@ func (f *row) Setxattr(ctx context.Context, name string, value []byte, _ uint32)
 		at, err := parseExpiry(strings.TrimSpace(string(value)))
 		if err != nil {
 			return dc.Wrap(err, "kv.ttl", f.table.Name+"/"+f.path)
+		}
+		if !at.After(time.Now()) {
+			return f.store.SetTTL(synth.ByPath(ctx), f.table, f.path, lateCopyTTL)
 		}
 		return s.SetExpiry(synth.ByPath(ctx), f.table, f.path, at)
 	}

@@ -162,9 +162,13 @@ func (f *file) Getxattr(ctx context.Context, name string) ([]byte, error) {
 }
 
 func (f *file) Setxattr(_ context.Context, name string, _ []byte, _ uint32) error {
+	if name == synth.ExpiresXattr {
+		return nil
+	}
 	return noXattr(f.path, name)
 }
-func (f *file) Removexattr(_ context.Context, name string) error { return noXattr(f.path, name) }
+
+func (f *file) Removexattr(_ context.Context, name string) error { return removeXattr(f.path, name) }
 
 func (f *file) Listxattr(ctx context.Context) ([]string, error) {
 	names := []string{xattrVersion}

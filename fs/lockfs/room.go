@@ -182,6 +182,27 @@ func (d *dir) Create(ctx context.Context, name string, flags, mode uint32) (synt
 	return d.createFile(ctx, join(d.path, name), self.Ephemeral, flags, mode)
 }
 
+// Mknod implements synth.Mknoder.
+func (d *dir) Mknod(ctx context.Context, name string, mode uint32) (synth.Node, error) {
+	path := join(d.path, name)
+	if name == controlName {
+		return nil, dc.Errorf(dc.Exists, "lock.create", path, "the name .dc is reserved for control files")
+	}
+	self, err := walker{d.store, d.shared, nil}.ask(ctx, d.path)
+	if err != nil {
+		return nil, err
+	}
+	if self.Ephemeral {
+		return nil, dc.Errorf(dc.NotOwner, "lock.create", path,
+			"files of an ephemeral directory are made by opening them")
+	}
+	f, err := d.store.Create(synth.ByPath(ctx), path, true, mode)
+	if err != nil {
+		return nil, err
+	}
+	return d.node(path, f), nil
+}
+
 func (d *dir) Mkdir(ctx context.Context, name string, mode uint32) (synth.Node, error) {
 	path := join(d.path, name)
 	f, err := d.store.Mkdir(synth.ByPath(ctx), path, mode)
@@ -232,12 +253,20 @@ func (d *dir) Setxattr(_ context.Context, name string, _ []byte, _ uint32) error
 }
 func (d *dir) Listxattr(context.Context) ([]string, error) { return []string{xattrVersion}, nil }
 func (d *dir) Removexattr(_ context.Context, name string) error {
-	return noXattr(d.path, name)
+	return removeXattr(d.path, name)
+}
+
+// removeXattr ignores the version, which rsync -X removes from every copy. It would fail on an error.
+func removeXattr(path, name string) error {
+	if name == xattrVersion {
+		return nil
+	}
+	return noXattr(path, name)
 }
 
 // noXattr refuses to change attributes: those of the store are what it says they are.
 func noXattr(path, name string) error {
-	if strings.HasPrefix(name, "user.dc.") && name != "user.dc.expires" { // a copy of a row of a table brings that
+	if strings.HasPrefix(name, "user.dc.") && name != synth.ExpiresXattr {
 		return dc.Errorf(dc.Denied, "lock.setxattr", path, "%s is read-only: it is set by the store", name)
 	}
 	return dc.Errorf(dc.Unsupported, "lock.setxattr", path, "files of /dc/lock cannot store custom extended attributes")

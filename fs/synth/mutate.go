@@ -112,12 +112,7 @@ func (s *Server) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName
 	})
 }
 
-// Mknod, Symlink, Link and Tmpfile implement fuse.RawFileSystem: none of these exist among synthetic files.
-func (s *Server) Mknod(<-chan struct{}, *fuse.MknodIn, string, *fuse.EntryOut) fuse.Status {
-	return fuse.EPERM
-}
-
-// Symlink implements fuse.RawFileSystem.
+// Symlink implements fuse.RawFileSystem. Neither links nor unnamed files can be made among synthetic files.
 func (s *Server) Symlink(<-chan struct{}, *fuse.InHeader, string, string, *fuse.EntryOut) fuse.Status {
 	return fuse.EPERM
 }

@@ -8,6 +8,10 @@ import (
 	"missingos/srv/dc"
 )
 
+// ExpiresXattr is the time at which a row of a table expires. Tools set it on every copy of the row, and fail on an
+// error, so files that cannot expire ignore it.
+const ExpiresXattr = "user.dc.expires"
+
 // xattrs gives the attributes of a node, if it has some and name is of a kind that synthetic files can have. The kernel asks for
 // security.* and system.* all the time.
 func (s *Server) xattrs(h *fuse.InHeader, name string) (Xattrs, target, fuse.Status) {
@@ -78,12 +82,12 @@ func (s *Server) SetXAttr(cancel <-chan struct{}, in *fuse.SetXAttrIn, name stri
 	if st != fuse.OK {
 		return st
 	}
-	if x == nil {
+	if x == nil && name != ExpiresXattr {
 		return fuse.ENOTSUP
 	}
 	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
-	if err := s.may(ctx, "setxattr", t, dc.MayWrite); err != nil {
+	if err := s.may(ctx, "setxattr", t, dc.MayWrite); err != nil || x == nil {
 		return s.door.Status(ctx, err)
 	}
 	return s.door.Status(ctx, x.Setxattr(ctx, name, value, in.Flags))

@@ -406,7 +406,7 @@ func (k *KV) SetExpiry(ctx context.Context, t Descriptor, key string, at time.Ti
 	send := func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
 		r := &dcpb.KVSetAttrRequest{Header: h, Table: t.ID, Key: []byte(key), TablePerm: pathPerm(ctx, t.Perm())}
 		r.TtlMs = new(max(1, at.Sub(k.c.cfg.Now()).Milliseconds()))
-		if k.c.cfg.Formats.Check(dc.Format016) == nil {
+		if k.KeepsExpiries() {
 			r.ExpiresMs = expiresMs(at)
 		}
 		return c.SetAttr(ctx, r)
@@ -414,6 +414,9 @@ func (k *KV) SetExpiry(ctx context.Context, t Descriptor, key string, at time.Ti
 	_, err := k.change(ctx, t, key, send)
 	return err
 }
+
+// KeepsExpiries reports whether all nodes accept the time at which a row expires.
+func (k *KV) KeepsExpiries() bool { return k.c.cfg.Formats.Check(dc.Format016) == nil }
 
 // expiresMs returns a time of expiry as requests have it, where 0 would be none.
 func expiresMs(at time.Time) int64 { return max(1, at.UnixMilli()) }
