@@ -49,8 +49,9 @@ type cluster struct {
 	mixed  atomic.Bool   // some node runs release 0.11
 	jobs   *client.Jobs  // is never cut off
 
-	auth authority
-	disk fakeDisk
+	service *job.Service
+	auth    authority
+	disk    fakeDisk
 
 	before015 atomic.Bool // the gate of 0.15 is shut
 
@@ -89,8 +90,8 @@ func newClusterWith(t *testing.T, nodes int, configure func(*job.Config), adapt 
 	withEmptyStores(&cfg)
 	c.disk.configure(&cfg)
 	configure(&cfg)
-	svc := job.New(cfg)
-	kind := svc.Kind()
+	c.service = job.New(cfg)
+	kind := c.service.Kind()
 	adapt(&kind)
 	lead := kind.Lead
 	kind.Lead = func(ctx context.Context, r replica.Replica) { lead(ctx, doubted{r, c}) }
@@ -202,7 +203,8 @@ func (n *node) Find(a *work.Attempt) agent.Process {
 }
 
 func (n *node) Start(ctx context.Context, t *driver.Task) (agent.Process, error) {
-	if t.Spec.HasDisk() || t.Spec.HasSnapshot() {
+	exclusive := func(v jobspec.Volume) bool { return v.Exclusive }
+	if t.Spec.HasDisk() || t.Spec.HasSnapshot() || slices.ContainsFunc(t.Spec.Volumes, exclusive) {
 		asDaemon := dc.WithPrincipal(ctx, dc.System(n.id))
 		if _, err := jobsOf(n.id, n.wire).OpenVolumes(asDaemon, t.Attempt, t.Fence, t.Owner); err != nil {
 			return nil, err

@@ -192,7 +192,11 @@ func (s *Service) Submit(ctx context.Context, r *dcpb.JobsSubmitRequest) (*dcpb.
 	if err := sub.term.expectBackups(ctx, sub.Name); err != nil {
 		return nil, err
 	}
+	releaseSources := sub.term.prepareRelease(sub.term.liveJob(sub.Name))
 	res, err := sub.term.do(ctx, rpc.RequestID(r.Header), &command.JobsCommand{Op: &command.JobsCommand_Submit{Submit: sub.JobsSubmit}})
+	if err == nil {
+		releaseSources(ctx)
+	}
 	if sub.spec.Host {
 		s.cfg.auditHost(sub.who, cmp.Or(res.GetName(), sub.Name), err)
 	}
@@ -285,9 +289,14 @@ func (s *Service) Control(ctx context.Context, r *dcpb.JobsControlRequest) (*dcp
 		return nil, err
 	}
 	defer release()
+	releaseSources := func(context.Context) {}
+	switch control.Verb {
+	case work.Control_STOP, work.Control_KILL, work.Control_SCALE, work.Control_ROLLBACK:
+		releaseSources = t.prepareRelease(control.Job)
+	}
 	_, err = t.do(ctx, rpc.RequestID(r.Header), &command.JobsCommand{Uid: p.UID, Op: &command.JobsCommand_Control{Control: control}})
 	if err == nil {
-		t.releaseStopped(ctx, control)
+		releaseSources(ctx)
 	}
 	if spec != nil && spec.Host {
 		s.cfg.auditHost(p, j.Name, err)

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"missingos/scheduler"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
@@ -129,44 +130,103 @@ func (t *term) releaseReported(ctx context.Context, outcomes []*work.Outcome) (u
 	if !t.anySource() {
 		return nil
 	}
+	var others []string // of the tasks that max-failures may keep from running again
+	failures := map[uint64]int{}
 	t.lock()
 	for _, o := range outcomes {
 		if o.What != work.Outcome_RUNNING {
 			ending = t.appendEndingLocked(ending, o)
 		}
+		if o.What != work.Outcome_RUNNING && o.What != work.Outcome_SUCCEEDED {
+			failures[o.Job]++
+		}
+	}
+	for id, more := range failures {
+		if j := t.broker.Cell.Job(id); j != nil && givesUp(j, more) {
+			others = append(others, t.sourceNamesLocked(j)...)
+		}
 	}
 	t.mu.Unlock()
-	return t.releaseEnding(ctx, ending, nil)
+	return t.releaseEnding(ctx, ending, others)
 }
 
-// releaseStopped follows a command to a job. Whoever has stopped tasks may remove their volumes without waiting.
-func (t *term) releaseStopped(ctx context.Context, c *work.Control) {
-	var ending []endingAttempt
-	if !t.anySource() {
-		return
+// sourceNamesLocked returns the names under which the sources of a job's tasks are recorded.
+func (t *term) sourceNamesLocked(j *scheduler.Job) (names []string) {
+	for version, u := range t.sourceUsersLocked(j) {
+		for _, path := range u.paths(version) {
+			names = append(names, strings.TrimPrefix(path, jobspec.DataPath))
+		}
 	}
+	return names
+}
+
+// prepareRelease comes before a command that may end a job's use of sources. Call the result when that has succeeded:
+// whoever has given it may remove them without waiting.
+func (t *term) prepareRelease(id uint64) (release func(context.Context)) {
+	if id == 0 || !t.anySource() {
+		return func(context.Context) {}
+	}
+	var names []string
 	t.lock()
-	if j := t.broker.Cell.Job(c.Job); j != nil {
+	if j := t.broker.Cell.Job(id); j != nil {
+		names = t.sourceNamesLocked(j)
+	}
+	t.mu.Unlock()
+	return func(ctx context.Context) {
+		free, held := t.recordsOf(id, names)
+		t.releaseEnding(ctx, t.stoppedAttempts(id), free)
+		t.lookAtReplaced(ctx, held)
+	}
+}
+
+// recordsOf returns the records that a job holds, and the names of the others that it has had. names are its sources,
+// which other jobs may have had since, also by other paths.
+func (t *term) recordsOf(id uint64, names []string) (free []string, held []*command.JobsSource) {
+	_ = t.replica.Local(func(rd storage.Reader) error { // it fails when the term has ended
+		inos := map[uint64]bool{}
+		for _, name := range names {
+			if s := job.Source(rd, name); s != nil {
+				inos[s.Volume.Ino] = true
+			}
+		}
+		for s := range job.Sources(rd) {
+			switch v := s.Volume; {
+			case v.Job != id && !inos[v.Ino]:
+			case !job.Held(rd, v):
+				free = append(free, string(s.Name))
+			case v.Job == id:
+				held = append(held, s)
+			}
+		}
+		return nil
+	})
+	return free, held
+}
+
+// stoppedAttempts returns the attempts of a job that have been told to stop for good.
+func (t *term) stoppedAttempts(id uint64) (ending []endingAttempt) {
+	t.lock()
+	defer t.mu.Unlock()
+	if j := t.broker.Cell.Job(id); j != nil {
 		for _, task := range j.Tasks {
 			if task.Active() && stopsForGood(j.Job, task) {
-				stop := &work.Outcome{Job: c.Job, Task: task.Index, Fence: task.Fence, Node: task.Node}
+				stop := &work.Outcome{Job: id, Task: task.Index, Fence: task.Fence, Node: task.Node}
 				ending = t.appendEndingLocked(ending, stop)
 			}
 		}
 	}
-	t.mu.Unlock()
-	var between []string // the sources of tasks that were between two attempts
-	if c.Verb == work.Control_STOP || c.Verb == work.Control_KILL || c.Verb == work.Control_SCALE {
-		_ = t.replica.Local(func(rd storage.Reader) error { // it fails when the term has ended
-			for s := range job.Sources(rd) {
-				if s.Volume.Job == c.Job && !job.Held(rd, s.Volume) {
-					between = append(between, string(s.Name))
-				}
-			}
-			return nil
-		})
-	}
-	t.releaseEnding(ctx, ending, between)
+	return ending
+}
+
+// liveJob returns the id of the live job with a name, or 0.
+func (t *term) liveJob(name string) (id uint64) {
+	_ = t.replica.Local(func(rd storage.Reader) error { // it fails when the term has ended
+		if j := job.ByName(rd, name); j != nil && !j.Ended() {
+			id = j.Id
+		}
+		return nil
+	})
+	return id
 }
 
 func stopsForGood(j *work.Job, task *work.Task) bool {

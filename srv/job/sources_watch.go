@@ -1,7 +1,9 @@
 package job
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -19,6 +21,8 @@ const (
 	watchSourcesEvery = 10 * time.Second
 	// watchSourcesPause is how many times its own duration a look is followed by a pause, at least.
 	watchSourcesPause = 20
+	// maxFailingLook is how much time one look spends on sources that it cannot read. Their order differs each time.
+	maxFailingLook = time.Minute
 )
 
 // MissingSources calls report for each source that has left its place while it was held, if this node leads jobs.
@@ -41,11 +45,12 @@ func (t *term) watchSources(ctx context.Context) {
 			adopted = adopted || t.expectHeld(ctx) == nil
 			t.reportWork(ctx, "check the sources of volumes", t.lookAtSources(ctx))
 		}
-		t.await(ctx, nil, min(max(watchSourcesEvery, watchSourcesPause*time.Since(began)), sweepVolumesEvery))
+		t.await(ctx, t.newDropped, min(max(watchSourcesEvery, watchSourcesPause*time.Since(began)), sweepVolumesEvery))
 	}
 }
 
-// lookAtSources releases those whose holders have gone without a report, and notes the missing ones.
+// lookAtSources releases those whose holders have gone without a report, and notes the missing ones. One that it
+// cannot read stays as it was, and gives the error.
 func (t *term) lookAtSources(ctx context.Context) error {
 	held := map[*command.JobsSource]bool{}
 	_ = t.replica.Local(func(rd storage.Reader) error { // it fails when the term has ended
@@ -54,21 +59,40 @@ func (t *term) lookAtSources(ctx context.Context) error {
 		}
 		return nil
 	})
-	var missing, released []*command.JobsSource
+	dropped := t.droppedOf(held)
+	failure := t.releaseSources(ctx, dropped)
+	for _, s := range dropped {
+		delete(held, s)
+	}
+	isMissing := map[sighting]bool{}
+	if before := t.missingSources.Load(); before != nil {
+		for _, s := range *before {
+			isMissing[sightingOf(s)] = true
+		}
+	}
+	var missing, inPlace []*command.JobsSource
+	var failing time.Duration
 	for s, isHeld := range held {
-		bounded, cancel := context.WithTimeout(ctx, releaseTimeout)
-		found, err := t.cfg.Files.Find(bounded, string(s.Name))
-		switch cancel(); {
-		case err != nil:
-			return err
-		case found.lacks(s.Volume), isHeld && s.Volume.Dir && !found.is(s.Volume):
+		if failing < maxFailingLook && ctx.Err() == nil {
+			began := time.Now()
+			bounded, cancel := context.WithTimeout(ctx, releaseTimeout)
+			found, err := t.cfg.Files.Find(bounded, string(s.Name))
+			if cancel(); err != nil {
+				failing += time.Since(began)
+				failure = cmp.Or(failure, fmt.Errorf("%s: %w", sourcePath(s), err))
+			} else {
+				isMissing[sightingOf(s)] = found.lacks(s.Volume) || isHeld && s.Volume.Dir && !found.is(s.Volume)
+			}
+			if err == nil && !isHeld && !isMissing[sightingOf(s)] {
+				inPlace = append(inPlace, s)
+			}
+		}
+		if isMissing[sightingOf(s)] {
 			missing = append(missing, s)
-		case !isHeld:
-			released = append(released, s)
 		}
 	}
 	t.missingSources.Store(&missing)
-	return t.releaseSources(ctx, t.dropAwaited(released, nil))
+	return cmp.Or(t.releaseSources(ctx, t.dropAwaited(inPlace, nil)), failure)
 }
 
 // expectHeld records the sources of tasks that have run since before the cluster had the format of 0.15.

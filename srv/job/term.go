@@ -36,6 +36,7 @@ type term struct {
 	claiming        chan struct{} // holds a token from the check of a spec's routes until it is proposed
 	recording       chan struct{} // holds a token while the alerts of backups are compared and recorded
 	newScratch      chan struct{} // holds a token when scratches has grown
+	newDropped      chan struct{} // holds a token when dropped has grown
 
 	inbox struct {
 		mu      sync.Mutex
@@ -57,6 +58,8 @@ type term struct {
 
 	volumeWaits    map[uint64]volumeWait // by fencing token
 	missingSources atomic.Pointer[[]*command.JobsSource]
+	sightings      map[uint64]*jobSightings // by job
+	dropped        map[sighting]bool        // by an update or a rollback, and not released yet
 
 	judgedBy   *policy.Rules
 	unreserves bool                // the gate of 0.15 was open when the jobs were last judged
@@ -70,6 +73,7 @@ func newTerm(cfg *Config, r replica.Replica) *term {
 		claiming: make(chan struct{}, 1), recording: make(chan struct{}, 1),
 		newScratch: make(chan struct{}, 1), scratches: map[uint64]scratch{}, unjudged: map[uint64]struct{}{},
 		volumeWaits: map[uint64]volumeWait{}, changedJobs: map[uint64]string{},
+		newDropped: make(chan struct{}, 1), sightings: map[uint64]*jobSightings{}, dropped: map[sighting]bool{},
 	}
 	t.catalog = newCatalog(t)
 	return t
@@ -224,6 +228,7 @@ func (t *term) takeLocked(c *work.Change) {
 	for _, j := range c.Jobs {
 		t.unjudged[j.Id], t.changedJobs[j.Id] = struct{}{}, j.Name
 		t.noteInputLocked(j)
+		t.noteDroppedLocked(j)
 		t.noteScratchLocked(j)
 		if t.jobNews.tell(j.Id); j.Ended() {
 			t.jobNews.tell(j.Id | atEnd)
