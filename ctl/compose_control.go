@@ -200,8 +200,12 @@ func composeStart(ctx context.Context, c composeCall) error {
 				wanted[d.Service] = wanted[d.Service] || wanted[s.Name] && needed
 			}
 		}
-		missing := c.withoutJobs(p, steps, wanted)
+		missing, doubtful := c.withoutJobs(p, steps, wanted)
 		err := c.rollAndPrint(ctx, p, slices.DeleteFunc(steps, func(s *composeStep) bool { return !wanted[s.Name] }))
+		if len(doubtful) > 0 {
+			c.warn(fmt.Sprintf("the project %s has no job for %s, which stays down; if it is to run, make it with "+
+				"`dcctl compose up`", p.name, strings.Join(doubtful, ", ")))
+		}
 		if err == nil && len(missing) > 0 {
 			err = fmt.Errorf("the project %s has no job for %s, which stays down; make it with `dcctl compose up`",
 				p.name, strings.Join(missing, ", "))
@@ -211,8 +215,11 @@ func composeStart(ctx context.Context, c composeCall) error {
 }
 
 // withoutJobs lists the services that `start` would start, but whose jobs have been removed or were never made. It
-// leaves out one that was only to complete before others, which are there.
-func (c composeCall) withoutJobs(p *composeProject, steps []*composeStep, wanted map[string]bool) (missing []string) {
+// leaves out one that was only to complete before others, which are there. The doubtful ones may be meant to have no
+// job: release 0.15 has not recorded that.
+func (c composeCall) withoutJobs(
+	p *composeProject, steps []*composeStep, wanted map[string]bool,
+) (missing, doubtful []string) {
 	needed, completed := map[string]bool{}, map[string]bool{}
 	for _, s := range steps {
 		for _, d := range p.roles[s.Name].DependsOn {
@@ -223,11 +230,15 @@ func (c composeCall) withoutJobs(p *composeProject, steps []*composeStep, wanted
 	for _, service := range p.store.Services {
 		role := p.roles[service]
 		selected := needed[service] || len(c.args) == 0 && role.IsEnabled(p.profiles)
-		if selected && !role.NoReplicas && !completed[service] && stepOf(steps, service) == nil {
+		switch {
+		case !selected || role.NoReplicas || completed[service] || stepOf(steps, service) != nil:
+		case role.HasReplicas:
 			missing = append(missing, service)
+		default:
+			doubtful = append(doubtful, service)
 		}
 	}
-	return missing
+	return missing, doubtful
 }
 
 func composeRestart(ctx context.Context, c composeCall) error {

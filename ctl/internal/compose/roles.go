@@ -14,6 +14,8 @@ type Role struct {
 	Profiles   []string     `json:"profiles,omitempty"`
 	NoReplicas bool         `json:"no_replicas,omitempty"` // its last `up` has scaled it to 0, or it has had none
 	Removed    bool         `json:"removed,omitempty"`     // it has left the file
+	// HasReplicas says that its last `up` has given it some. With neither this nor NoReplicas, that was release 0.15's.
+	HasReplicas bool `json:"has_replicas,omitempty"`
 }
 
 // IsEnabled tells whether a command with these profiles acts on the service without naming it.
@@ -26,7 +28,8 @@ func (s *Store) RolesIn(project *types.Project) map[string]Role {
 	roles, defined := map[string]Role{}, project.AllServices()
 	for _, name := range s.Services {
 		config, found := defined[name]
-		role := Role{Profiles: config.Profiles, NoReplicas: s.Roles[name].NoReplicas, Removed: !found}
+		role := Role{Profiles: config.Profiles, Removed: !found}
+		role.NoReplicas, role.HasReplicas = s.Roles[name].NoReplicas, s.Roles[name].HasReplicas
 		for _, other := range slices.Sorted(maps.Keys(config.DependsOn)) {
 			role.DependsOn = append(role.DependsOn, dependencyOn(other, config.DependsOn[other]))
 		}
@@ -49,7 +52,7 @@ func (c *Changes) rememberRoles() {
 	for _, s := range c.services {
 		role := roles[s.Name]
 		if !s.oneOff {
-			role.NoReplicas = s.Replicas == 0
+			role.NoReplicas, role.HasReplicas = s.Replicas == 0, s.Replicas != 0
 		} else if slices.Contains(c.added, s.Name) {
 			role.NoReplicas = true
 		}
@@ -63,7 +66,7 @@ func (s *Store) NoteDown() {
 	roles := map[string]Role{}
 	for _, name := range s.Services {
 		role := s.Roles[name]
-		role.NoReplicas = true
+		role.NoReplicas, role.HasReplicas = true, false
 		roles[name] = role
 	}
 	s.Roles = roles
