@@ -2,10 +2,13 @@ package ctl
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"missingos/ctl/internal/compose"
@@ -25,7 +28,7 @@ type composeStep struct {
 	replaced bool        // it gets new tasks in place of earlier ones
 	action   string      // what was done about it; empty while it waits for others
 	job      *composeJob // as last seen; nil without replicas
-	version  int         // that it is to run
+	version  int         // that it is to run; 0 for the one with which a new run begins
 	changed  time.Time   // when its tasks last made progress
 }
 
@@ -162,14 +165,17 @@ func (s *composeStep) submit(ctx context.Context, p *composeProject) (err error)
 
 // start runs a service that has no job, or one that has ended.
 func (s *composeStep) start(ctx context.Context, p *composeProject, old *composeJob) (err error) {
-	s.action, s.version = "started", 1
+	s.action, s.version = "started", 0
 	switch {
 	case old != nil && s.isLike(old) && s.Awaited && old.Phase == "succeeded" && !s.mustRestart:
 		s.action, s.version = "unchanged", old.Version
 		return nil
 	case s.keepsSpec:
-		err = tellJob(old.dir, "start")
-	default:
+		if err = tellJob(old.dir, "rerun"); errors.Is(err, syscall.EINVAL) { // a daemon of 0.15 does not know it
+			err = tellJob(old.dir, "start")
+		}
+	case old != nil && old.ours && s.isLike(old) && bytes.Equal(old.spec, s.spec) && tellJob(old.dir, "rerun") == nil:
+	default: // also if the old job may not run again, as with rights that have been withdrawn
 		_, err = p.withStreams(bytes.NewReader(s.spec), p.Stdout).submit(ctx, "-")
 	}
 	s.replaced = old != nil && (s.mustRestart || !s.hasTasksOf(old))
@@ -235,7 +241,7 @@ func (s *composeStep) look(p *composeProject, byDefault bool) error {
 	if time.Since(s.changed) > defaultWaitSeconds*time.Second/2 && byDefault && p.isStarting(now) {
 		s.changed = time.Now()
 	}
-	s.job = now
+	s.job, s.version = now, cmp.Or(s.version, now.Version)
 	return nil
 }
 

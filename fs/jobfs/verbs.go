@@ -25,7 +25,7 @@ func (j *job) verbs() []synth.Command {
 	rollback := j.verb("rollback", work.Control_ROLLBACK, aVersion, nil)
 	rollback.CheckBare = j.checkRollback
 	return append(j.taskVerbs(nil),
-		synth.Command{Name: "chown", Usage: "USER", Do: j.chown},
+		synth.Command{Name: "chown", Usage: "USER", Do: j.chown}, synth.Command{Name: "rerun", Do: j.rerun},
 		j.verb("start", work.Control_START, nothing, nil), j.verb("scale", work.Control_SCALE, aCount, nil),
 		j.verb("resume", work.Control_RESUME, nothing, nil),
 		rollback, j.verb("promote", work.Control_PROMOTE, nothing, nil),
@@ -54,6 +54,15 @@ func (j *job) checkRollback(ctx context.Context) error {
 		return refuse(dc.Invalid, "there is no version to go back to; see versions/")
 	}
 	return nil
+}
+
+// rerun is a start that also keeps the versions of a service of Compose. It is no word after start, since a bare start
+// would then wait for more. It needs no format gate: the leader ignores the number until the format allows it.
+func (j *job) rerun(ctx context.Context, args []string) error {
+	if len(args) != 0 {
+		return dc.Errorf(dc.Invalid, "", "", "want: rerun")
+	}
+	return j.room.jobs.Control(ctx, &work.Control{Job: j.id, Verb: work.Control_START, Number: 1})
 }
 
 func (j *job) chown(ctx context.Context, args []string) error {

@@ -13,15 +13,19 @@ import (
 )
 
 // keepsVersions tells whether a run that c begins gets the versions of the last one. A service of Compose does not,
-// unless it is rolled back: `dcctl compose` of 0.15 and earlier fails if what it has started is not at version 1.
+// unless it is rolled back or the start asks for that: `dcctl compose` of 0.15 and earlier fails if what it has started
+// is not at version 1.
 func (t *term) keepsVersions(c *command.JobsCommand) bool {
 	if c.GetSubmit() == nil && c.GetControl() == nil || t.cfg.Formats.Check(dc.Format016) != nil {
 		return false
 	}
 	version := c.GetSubmit().GetVersion()
 	if control := c.GetControl(); control != nil {
+		if control.Verb == work.Control_ROLLBACK || control.Verb == work.Control_START && control.Number != 0 {
+			return true
+		}
 		_ = t.replica.Local(func(rd storage.Reader) error { // the proposal fails too
-			if j := job.ByID(rd, control.Job); j != nil && j.Ended() && control.Verb != work.Control_ROLLBACK {
+			if j := job.ByID(rd, control.Job); j != nil && j.Ended() {
 				version = job.Spec(rd, j.Id, j.Version)
 			}
 			return nil

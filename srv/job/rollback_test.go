@@ -167,6 +167,16 @@ func TestAServiceOfComposeStartsAtVersion1AsItsEarlierReleasesExpect(t *testing.
 	})
 }
 
+func TestAServiceOfComposeKeepsItsVersionsIfTheStartAsksForThat(t *testing.T) {
+	simulate(t, 1, func(c *cluster) {
+		const ofCompose = " env=DC_COMPOSE=shop/web"
+		c.deploy("good"+ofCompose, "bad"+ofCompose)
+		c.stop("web")
+		want(c.t, "rerun", c.control(ownerOfJobs, "web", work.Control_START, 1), "")
+		c.wantRelease("bad", 1, 2)
+	})
+}
+
 func TestABatchJobThatHasEndedIsNotRolledBack(t *testing.T) {
 	simulate(t, 1, func(c *cluster) {
 		c.submit("web" + small)

@@ -3278,7 +3278,7 @@ type Control struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Job           uint64                 `protobuf:"varint,1,opt,name=job,proto3" json:"job,omitempty"`
 	Verb          Control_Verb           `protobuf:"varint,2,opt,name=verb,proto3,enum=dc.work.v1.Control_Verb" json:"verb,omitempty"`
-	Number        uint32                 `protobuf:"varint,3,opt,name=number,proto3" json:"number,omitempty"` // signal, count or version
+	Number        uint32                 `protobuf:"varint,3,opt,name=number,proto3" json:"number,omitempty"` // signal, count or version; with START, 1 keeps the versions of a job of Compose
 	Task          *uint32                `protobuf:"varint,4,opt,name=task,proto3,oneof" json:"task,omitempty"`
 	Freeze        *Freeze                `protobuf:"bytes,10,opt,name=freeze,proto3" json:"freeze,omitempty"` // with PAUSE
 	Breakpoints   *Breakpoints           `protobuf:"bytes,20,opt,name=breakpoints,proto3" json:"breakpoints,omitempty"`
