@@ -45,16 +45,11 @@ func (t *term) expire(ctx context.Context, x *purger) error {
 		x.due = append(x.due, failed...)
 	}()
 	for more := true; more && ctx.Err() == nil && len(failed) < maxFailedPurges; {
-		t.lock()
-		changed := t.changedJobs
-		t.changedJobs = map[uint64]string{}
-		t.mu.Unlock()
-
 		var id uint64
-		err := t.replica.Local(func(rd storage.Reader) error {
-			x.noteChanges(rd, changed)
+		var name string
+		err := t.withChanges(x, func(rd storage.Reader) {
 			id, more = x.next(rd, failed)
-			return nil
+			name = heldName(rd, id)
 		})
 		if err != nil {
 			return err
@@ -63,11 +58,52 @@ func (t *term) expire(ctx context.Context, x *purger) error {
 		if id == 0 {
 			continue
 		}
-		if err := t.purgeJob(ctx, id); err != nil {
+		if name == "" {
+			err = t.purgeJob(ctx, id)
+		} else {
+			err = t.purgeNamed(ctx, x, id, name)
+		}
+		if err != nil {
 			failed, lastErr = append(failed, id), err
 		}
 	}
 	return lastErr
+}
+
+// withChanges brings x up to date with the commands that have been applied, and calls read.
+func (t *term) withChanges(x *purger, read func(storage.Reader)) error {
+	t.lock()
+	changed := t.changedJobs
+	t.changedJobs = map[uint64]string{}
+	t.mu.Unlock()
+	return t.replica.Local(func(rd storage.Reader) error {
+		x.noteChanges(rd, changed)
+		read(rd)
+		return nil
+	})
+}
+
+// heldName returns the name by which a submission can refer to a job. An earlier run or a removed job has none.
+func heldName(rd storage.Reader, id uint64) string {
+	if j := job.ByID(rd, id); j != nil && job.ByName(rd, j.Name).GetId() == id {
+		return j.Name
+	}
+	return ""
+}
+
+// purgeNamed purges a job unless a submission has begun to depend on it since it was judged.
+func (t *term) purgeNamed(ctx context.Context, x *purger, id uint64, name string) error {
+	if !t.purgeGuard.beginPurge(name) {
+		x.judgeLater(id)
+		return nil
+	}
+	defer t.purgeGuard.endPurge()
+	unused := false
+	err := t.withChanges(x, func(rd storage.Reader) { unused = x.isUnused(rd, id) })
+	if err != nil || !unused {
+		return err
+	}
+	return t.purgeJob(ctx, id)
 }
 
 // maxFailedPurges ends a pass. With fewer, a job whose output cannot be removed holds up no other.

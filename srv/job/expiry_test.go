@@ -1,6 +1,7 @@
 package job_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -123,6 +124,64 @@ func TestAJobIsKeptWhileAnotherNamesItInAfter(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		c.wantJobs("other")
 	})
+}
+
+func TestAJobThatExpiresDuringASubmissionIsKeptOrTheSubmissionRefused(t *testing.T) {
+	const web = "web type=service after=first"
+	t.Run("the removal has begun", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			removing := make(chan struct{}, 1)
+			c := newClusterWith(t, 1, func(cfg *job.Config) {
+				cfg.Discard = func(context.Context, uint64) error {
+					removing <- struct{}{}
+					time.Sleep(time.Second)
+					return nil
+				}
+			}, func(*replica.Kind) {})
+			c.keepFor(keep)
+			c.submit("first env=LIVES=1s" + small)
+			<-removing
+			if err := c.try(ownerOfJobs, web); !errors.Is(err, dc.NotFound) {
+				t.Errorf("the submission gives %v, want a refusal", err)
+			}
+			time.Sleep(time.Minute)
+			c.wantJobs("")
+		})
+	})
+	t.Run("the submission has begun", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			var slow atomic.Bool
+			c := newClusterWith(t, 1, func(*job.Config) {}, func(kind *replica.Kind) {
+				lead := kind.Lead
+				kind.Lead = func(ctx context.Context, r replica.Replica) { lead(ctx, slowReplica{r, &slow}) }
+			})
+			c.submit("first env=LIVES=1s" + small)
+			c.submit("other env=LIVES=1s" + small)
+			c.age()
+			slow.Store(true)
+			submitted := make(chan error)
+			go func() { submitted <- c.try(ownerOfJobs, web) }()
+			synctest.Wait()
+			c.keepFor(keep)
+			c.mustControl(ownerOfJobs, "other", work.Control_FORGET) // which begins a pass at once
+			want(t, "the submission", <-submitted, "")
+			time.Sleep(10 * time.Minute)
+			c.wantJobs("first web")
+		})
+	})
+}
+
+// A slowReplica takes a second for the proposal of the job web, once.
+type slowReplica struct {
+	replica.Replica
+	armed *atomic.Bool
+}
+
+func (r slowReplica) Propose(ctx context.Context, id dc.RequestID, body []byte) ([]byte, error) {
+	if bytes.Contains(body, []byte("name=web")) && r.armed.Swap(false) {
+		time.Sleep(time.Second)
+	}
+	return r.Replica.Propose(ctx, id, body)
 }
 
 func TestAJobGoesWithTheLastBatchJobThatNamesIt(t *testing.T) {

@@ -22,12 +22,12 @@ type purger struct {
 	nextMs      int64  // with nextID, where the pass goes on
 	nextID      uint64
 
-	after     map[string][]string  // by name, the names in its `after`, unless the job is old and does not last
-	neededBy  map[string]int       // how often a name is in after
-	spared    map[string]sparedJob // by name, the jobs that the pass will not meet again
-	forBackup []uint64             // spared for the alerts of backups
-	due       []uint64             // to be judged
-	services  *serviceCounts
+	after    map[string][]string  // by name, the names in its `after`, unless the job is old and does not last
+	neededBy map[string]int       // how often a name is in after
+	spared   map[string]sparedJob // by name, the jobs that the pass will not meet again
+	later    []uint64             // to be judged in the next pass
+	due      []uint64             // to be judged
+	services *serviceCounts
 }
 
 type sparedJob struct {
@@ -92,14 +92,27 @@ func (x *purger) next(rd storage.Reader, failed []uint64) (id uint64, more bool)
 		x.advance(rd)
 	}
 	if len(x.due) == 0 {
-		x.due, x.forBackup = x.forBackup, nil // the next pass judges them again
+		x.due, x.later = x.later, nil
 		return 0, false
 	}
 	id, x.due = x.due[0], x.due[1:]
-	if j := job.ByID(rd, id); j == nil || !x.isOld(j) || slices.Contains(failed, id) || x.spare(rd, j) {
+	if slices.Contains(failed, id) || !x.isUnused(rd, id) {
 		return 0, true
 	}
 	return id, true
+}
+
+// isUnused tells whether a job is old and has no use. It remembers one that has.
+func (x *purger) isUnused(rd storage.Reader, id uint64) bool {
+	j := job.ByID(rd, id)
+	return j != nil && x.isOld(j) && !x.spare(rd, j)
+}
+
+// judgeLater is for a job whose use can end without a change of it.
+func (x *purger) judgeLater(id uint64) {
+	if !slices.Contains(x.later, id) {
+		x.later = append(x.later, id)
+	}
 }
 
 // load reads what a page of jobs depends on.
@@ -172,8 +185,8 @@ func (x *purger) release(name string) {
 func (x *purger) spare(rd storage.Reader, j *work.Job) bool {
 	if job.ByName(rd, j.Name).GetId() != j.Id {
 		kept := j.Name == backupjob.Name && slices.Contains(backupjob.Kept(rd), j.Id)
-		if kept && !slices.Contains(x.forBackup, j.Id) {
-			x.forBackup = append(x.forBackup, j.Id)
+		if kept {
+			x.judgeLater(j.Id)
 		}
 		return kept
 	}

@@ -183,6 +183,11 @@ func (s *Service) Submit(ctx context.Context, r *dcpb.JobsSubmitRequest) (*dcpb.
 	if err != nil {
 		return nil, err
 	}
+	releaseDependencies, err := sub.term.purgeGuard.hold(ctx, sub.Shape.After)
+	if err != nil {
+		return nil, err
+	}
+	defer releaseDependencies()
 	sub.Version.Near = s.cfg.locate(ctx, sub.who, sub.spec)
 	release, err := sub.term.claimRoutes(ctx, sub.Name, sub.who.UID, sub.spec)
 	if err != nil {

@@ -55,6 +55,7 @@ type term struct {
 
 	changedJobs  map[uint64]string // with their names, until the expiry takes them in
 	keptServices atomic.Pointer[serviceCounts]
+	purgeGuard   purgeGuard
 
 	volumeWaits    map[uint64]volumeWait // by fencing token
 	missingSources atomic.Pointer[[]*command.JobsSource]
