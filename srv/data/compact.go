@@ -93,7 +93,9 @@ func (s *Service) tendExtents(ctx context.Context, r replica.Replica, t *term) {
 		}
 		began := time.Now()
 		err := s.compactTurn(ctx, r, &p)
-		s.report(ctx, r, "compact files", err)
+		if t.worn.noteOutcome(p, err) {
+			s.report(ctx, r, "compact files", err)
+		}
 		p.done = p.done || err != nil // what is in its way is not to hold up writers; their writes bring it here again
 		rest := compactRest * time.Since(began)
 		if hurry := t.worn.turned(p); err != nil {

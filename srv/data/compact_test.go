@@ -3,6 +3,7 @@ package data_test
 import (
 	"bytes"
 	"context"
+	"log/slog"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -11,7 +12,9 @@ import (
 	"missingos/srv/data/datatest"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/unattended"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/unattendedtest"
 )
 
 func TestSliversDoNotKeepLargeBlocks(t *testing.T) {
@@ -81,5 +84,45 @@ func TestACopyThatIsNotOnTwoDisksReplacesNothing(t *testing.T) {
 		if near, err := c.Client(3).Near(as(t, 3), a.Ino, 100); err != nil || near.To >= extents || near.To <= 100 || !near.Few {
 			t.Errorf("near 100 of %d, up to %d, of which a page has %d: %v", extents, near.To, file.MaxExtentsPage, err)
 		}
+	})
+}
+
+func TestAFileThatCannotBeCompactedIsReportedWhileOthersCan(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var broken atomic.Uint64
+		refuseCopies := func(ctx context.Context, request any, deliver func(context.Context) error) error {
+			if put, ok := request.(*dcpb.BlockPutRequest); ok && put.Ino == broken.Load() && put.Size > 1 {
+				return dc.Errorf(dc.Unavailable, "", "", "the disk does not answer")
+			}
+			return deliver(ctx)
+		}
+		log := unattended.Track(slog.New(slog.DiscardHandler))
+		c := datatest.New(t, 3, datatest.Through(refuseCopies), datatest.Log(log))
+		const pieces = 150
+		fragment := func(ino file.Ino) {
+			for i := range int64(pieces) {
+				write(t, c, 2, ino, i, []byte{1})
+			}
+			time.Sleep(2 * time.Minute)
+		}
+		wantCompacted := func(ino file.Ino) {
+			t.Helper()
+			if got, err := c.Client(3).Content(as(t, 3), ino, 0); err != nil || len(got.Extents) > pieces/2 {
+				t.Errorf("%d extents are left: %v", len(got.Extents), err)
+			}
+		}
+		bad := create(t, c, "bad").Ino
+		broken.Store(uint64(bad))
+		fragment(bad)
+		for _, name := range []string{"a", "b", "c"} {
+			good := create(t, c, name).Ino
+			fragment(good)
+			wantCompacted(good)
+		}
+		unattendedtest.WantAlert(t, log, unattended.Files, "compact files")
+		broken.Store(0)
+		time.Sleep(2 * time.Minute)
+		unattendedtest.WantNone(t, log)
+		wantCompacted(bad)
 	})
 }

@@ -22,6 +22,9 @@ const (
 // pausedFor is how often a paused pass looks whether its file is still kept. No write may come to continue it.
 const pausedFor = time.Minute
 
+// retryFailedAfter is when a file gets another pass without a write, if its last one has failed.
+const retryFailedAfter = time.Minute
+
 // wornFiles counts what is written to files, and queues those that are due for a pass.
 type wornFiles struct {
 	kick chan struct{}
@@ -34,6 +37,11 @@ type wornFiles struct {
 	postponed map[file.Ino]*wornFile
 	reviewed  time.Time // when those were last looked at
 	resumeAt  time.Time // when the paused passes get a turn; zero if there are none
+
+	// failing is a file whose pass has failed and is repeated at retryAt, or 0. Only one file is, because each failure
+	// delays all others by compactBackoff.
+	failing file.Ino
+	retryAt time.Time
 }
 
 // A wornFile is what was written to a file since its last pass began.
@@ -155,6 +163,7 @@ func (w *wornFiles) next(ctx context.Context) (_ pass, ok bool) {
 	for ctx.Err() == nil {
 		w.mu.Lock()
 		w.reviewLocked()
+		w.retryLocked()
 		if len(w.queue) > 0 {
 			p := w.queue[0]
 			f := w.files[p.ino]
@@ -169,9 +178,14 @@ func (w *wornFiles) next(ctx context.Context) (_ pass, ok bool) {
 		} else if !w.resumeAt.IsZero() {
 			review = time.After(time.Until(w.resumeAt))
 		}
+		var retry <-chan time.Time
+		if w.failing != 0 {
+			retry = time.After(time.Until(w.retryAt))
+		}
 		w.mu.Unlock()
 		select {
 		case <-review:
+		case <-retry:
 		case <-w.kick:
 		case <-ctx.Done():
 		}
@@ -198,6 +212,36 @@ func (w *wornFiles) reviewLocked() {
 			w.beginLocked(ino, f)
 		}
 	}
+}
+
+// retryLocked begins a pass for the failing file if that is due.
+func (w *wornFiles) retryLocked() {
+	if w.failing == 0 || time.Now().Before(w.retryAt) {
+		return
+	}
+	w.retryAt = time.Now().Add(retryFailedAfter)
+	f := w.files[w.failing]
+	if f == nil { // it has made room for another
+		f = &wornFile{}
+		w.files[w.failing] = f
+	}
+	if !f.passing && f.paused == nil {
+		w.beginLocked(w.failing, f)
+	}
+}
+
+// noteOutcome takes in the error of a turn, and tells whether it decides the alert. The success of other files, or of a
+// file's first stretches, must not hide a failure.
+func (w *wornFiles) noteOutcome(p pass, err error) (decides bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	switch {
+	case err != nil && w.failing == 0:
+		w.failing, w.retryAt = p.ino, time.Now().Add(retryFailedAfter)
+	case err == nil && w.failing == p.ino && (p.done || p.paused):
+		w.failing = 0
+	}
+	return err != nil || w.failing == 0
 }
 
 // turned takes in how far a pass has come, and tells whether some writer is ahead.

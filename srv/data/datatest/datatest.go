@@ -10,6 +10,7 @@ package datatest
 
 import (
 	"context"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -101,6 +102,7 @@ type options struct {
 	formats   dc.Formats
 	format012 dc.Gate
 	format013 dc.Gate
+	log       *slog.Logger
 }
 
 // Grace sets data.Config.Grace, by default a second more than a mount takes between reports.
@@ -164,6 +166,9 @@ func StoreBytesOf(node dc.NodeID, n int64) Option {
 // Care has blocks cared for, at a number of bytes a second; less than 0 is no limit. See [Cluster.Say].
 func Care(rate int64) Option { return func(o *options) { o.rate = rate } }
 
+// Log sets data.Config.Log.
+func Log(log *slog.Logger) Option { return func(o *options) { o.log = log } }
+
 // New starts the services of n nodes; they end with the test.
 func New(t testing.TB, n int, opts ...Option) *Cluster {
 	t.Helper()
@@ -178,7 +183,7 @@ func New(t testing.TB, n int, opts ...Option) *Cluster {
 		deaf: map[dc.NodeID]bool{},
 		Service: data.New(data.Config{
 			CheckUnread: o.checkUnread, Grace: o.grace, Lease: o.lease, LockExpiry: o.locks,
-			Formats: formats, Format013: o.format013,
+			Formats: formats, Format013: o.format013, Log: o.log,
 		}),
 	}
 	c.dir, c.between, c.line = t.TempDir(), o.between, o.line
