@@ -63,6 +63,10 @@ func newCluster(t *testing.T) *cluster {
 		must(t, os.CopyFS(c.Bin, os.DirFS(other)))
 	} else {
 		must(t, binaries.Install(c.Bin, binaries.Real))
+		out, err := exec.Command("go", "-C", "../../cmd/dc-s3", "build", "-o", c.Bin+"/", ".").CombinedOutput()
+		if err != nil {
+			t.Fatalf("build dc-s3: %v\n%s", err, out)
+		}
 	}
 	admit.Cluster(t, root)
 	t.Cleanup(c.close)
