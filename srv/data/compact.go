@@ -146,10 +146,13 @@ func (s *Service) compactInPass(ctx context.Context, r replica.Replica, p *pass,
 		ctx = file.WithReserve(ctx, file.ShrinkReserve)
 	}
 	err := s.compact(ctx, r, &command.DataCompact{Ino: uint64(p.ino)}, stretch)
+	if err != nil { // a debt for no copy would pause the next attempt
+		p.spentBytes = 0
+	}
 	if dc.KindOf(err) != dc.NoSpace {
 		return err
 	}
-	p.spentBytes, p.full = 0, true
+	p.full = true
 	if !freesSpace(stretch) {
 		return nil
 	}

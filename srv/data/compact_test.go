@@ -88,6 +88,11 @@ func TestACopyThatIsNotOnTwoDisksReplacesNothing(t *testing.T) {
 }
 
 func TestAFileThatCannotBeCompactedIsReportedWhileOthersCan(t *testing.T) {
+	t.Run("plain", func(t *testing.T) { failToCompact(t) })
+	t.Run("with backups", func(t *testing.T) { failToCompact(t, datatest.BackedUp()) })
+}
+
+func failToCompact(t *testing.T, options ...datatest.Option) {
 	synctest.Test(t, func(t *testing.T) {
 		var broken atomic.Uint64
 		refuseCopies := func(ctx context.Context, request any, deliver func(context.Context) error) error {
@@ -97,7 +102,7 @@ func TestAFileThatCannotBeCompactedIsReportedWhileOthersCan(t *testing.T) {
 			return deliver(ctx)
 		}
 		log := unattended.Track(slog.New(slog.DiscardHandler))
-		c := datatest.New(t, 3, datatest.Through(refuseCopies), datatest.Log(log))
+		c := datatest.New(t, 3, append(options, datatest.Through(refuseCopies), datatest.Log(log))...)
 		const pieces = 150
 		fragment := func(ino file.Ino) {
 			for i := range int64(pieces) {
