@@ -174,8 +174,7 @@ func (s *composeStep) start(ctx context.Context, p *composeProject, old *compose
 		if err = tellJob(old.dir, "rerun"); errors.Is(err, syscall.EINVAL) { // a daemon of 0.15 does not know it
 			err = tellJob(old.dir, "start")
 		}
-	case old != nil && old.ours && s.isLike(old) && bytes.Equal(old.spec, s.spec) && tellJob(old.dir, "rerun") == nil:
-	default: // also if the old job may not run again, as with rights that have been withdrawn
+	default: // also with an unchanged spec, so that the job gets the caller's present groups and rights
 		_, err = p.withStreams(bytes.NewReader(s.spec), p.Stdout).submit(ctx, "-")
 	}
 	s.replaced = old != nil && (s.mustRestart || !s.hasTasksOf(old))
