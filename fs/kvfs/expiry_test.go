@@ -53,3 +53,12 @@ func TestTheTimeOfExpiryIsNotListedDuringAnUpgrade(t *testing.T) {
 	upgrading := &store{KV: client.NewKV(c, client.NewMeta(c)), local: s.local, tables: s.tables}
 	expect(t, mountTree(t, kvfs.New(upgrading)), "cat t/row; getfattr t/row", "v")
 }
+
+func TestATimeThatHasPassedGivesNoRowALongerLife(t *testing.T) {
+	need.Program(t, "setfattr")
+	dir, _ := mount(t)
+	// On a slow machine the row may have expired meanwhile.
+	expect(t, dir, `mkdir t; echo v > t/row; setfattr -n user.dc.ttl -v 5s t/row
+{ setfattr -n user.dc.expires -v 2020-01-02T03:04:05.000Z t/row; getfattr -n user.dc.ttl --only-values t/row; } 2>&1 |
+	grep -E '^([6-9]|10)(\.[0-9]+)?s$'; echo done`, "done")
+}

@@ -163,11 +163,23 @@ func (f *row) Setxattr(ctx context.Context, name string, value []byte, _ uint32)
 			return dc.Wrap(err, "kv.ttl", f.table.Name+"/"+f.path)
 		}
 		if !at.After(time.Now()) {
-			return f.store.SetTTL(synth.ByPath(ctx), f.table, f.path, lateCopyTTL)
+			return f.expireSoon(ctx, s)
 		}
 		return s.SetExpiry(synth.ByPath(ctx), f.table, f.path, at)
 	}
 	return noXattr(f.table.Name+"/"+f.path, name)
+}
+
+// expireSoon ends the row after lateCopyTTL, or when it would end anyway if that is earlier.
+func (f *row) expireSoon(ctx context.Context, s expirySetter) error {
+	r, err := f.store.Stat(ctx, f.table, f.path)
+	if err != nil {
+		return err
+	}
+	if !r.Expires.IsZero() && time.Until(r.Expires) < lateCopyTTL { // the write checks the caller's permission
+		return s.SetExpiry(synth.ByPath(ctx), f.table, f.path, r.Expires)
+	}
+	return f.store.SetTTL(synth.ByPath(ctx), f.table, f.path, lateCopyTTL)
 }
 
 func (f *row) Removexattr(ctx context.Context, name string) error {
