@@ -362,6 +362,7 @@ func TestOneTablesExpiredRowsDoNotDelayTheRemovalOfAnothers(t *testing.T) {
 
 func TestADroppedTableLeavesNothingInTheIndexOfExpiries(t *testing.T) {
 	inWorld(t, 1, func(s spread) {
+		s.must(s.SetTableHistory(s.ctx, s.table, 24*time.Hour)) // its next trim is in that index too
 		s.must(s.SetTableTTL(s.ctx, s.table, 1000*time.Hour), s.put("alone", "v"))
 		s.stat() // loads pack their rows from now on
 		batch := make([]client.KVPair, 3000)

@@ -91,6 +91,9 @@ func (a applier) sweep(c *command.KVSweep) (*command.KVResult, error) {
 			keys = append(keys, bytes.Clone(k))
 		}
 		keys = append(keys, boundsKey(c.Table), extentKey(tablePrefix(c.Table)))
+		if a.nowMs != 0 && t.TrimMs != 0 {
+			keys, t.TrimMs = append(keys, expiryKey(t.TrimMs, c.Table, nil)), 0
+		}
 		t.Rows, t.Bytes, t.Ranges, t.Cursor, t.Swept = 0, 0, 0, nil, true
 		t.Indexes, t.DroppedIndexes, t.RemovedStepMs = nil, nil, 0
 	} else if a.version > 1 { // or each command would pass over all that those before it have deleted
