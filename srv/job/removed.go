@@ -44,7 +44,9 @@ func (t *term) forgetWorkers(ctx context.Context) error {
 	err = t.confirmed(ctx, func() error {
 		for j := range t.broker.Cell.Jobs() {
 			for _, task := range j.Tasks {
-				named[task.GetNode()] = true
+				if j.Kind != work.Job_SYSTEM || task.Active() { // or it would keep each worker that it has ever met
+					named[task.GetNode()] = true
+				}
 			}
 		}
 		for v := range t.broker.Cell.Locals() {

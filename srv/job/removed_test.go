@@ -6,8 +6,10 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 	"missingos/srv/job"
 	"missingos/storage"
+	machine "missingos/storage/machine/job"
 )
 
 // removeNode cuts a node off, takes it out of the map, and waits for the end of its lease.
@@ -70,5 +72,41 @@ func TestTheRecordsOfARemovedWorkerGoWhenNoLiveJobNamesIt(t *testing.T) {
 			c.t.Errorf("the nodes of the ended job are %v (%v), want %s", names, err, name)
 		}
 		c.run(ownerOfJobs, "next")
+	})
+}
+
+func TestASystemJobKeepsNoRecordOfARemovedWorker(t *testing.T) {
+	simulate(t, 3, func(c *cluster) {
+		const spec = "everywhere type=system"
+		c.submit(spec + small)
+		time.Sleep(time.Minute)
+		c.removeNode(1)
+		c.auth.set(func() { c.auth.members[1] = job.Member{Name: "n1", Worker: true, Removed: true} })
+		time.Sleep(time.Hour)
+		_ = c.rep.Local(func(r storage.Reader) error {
+			if n := machine.Node(r, 1); n != nil {
+				c.t.Errorf("the removed worker still has the record %v", n)
+			}
+			return nil
+		})
+
+		// A new leader does not know the node of that task.
+		c.changeLeader()
+		wantRunning := func(version uint32) {
+			c.t.Helper()
+			c.within(10*time.Minute, "it runs on the other nodes", func() bool {
+				j := c.job("everywhere")
+				return j.Running == 2 && j.Placed[version] == 2
+			})
+			if _, err := c.jobs.Why(c.t.Context(), c.job("everywhere").Id); err != nil {
+				c.t.Error(err)
+			}
+		}
+		wantRunning(1)
+		c.submit(spec + " env=NEW=1" + small)
+		wantRunning(2)
+		c.stop("everywhere")
+		c.mustControl(ownerOfJobs, "everywhere", work.Control_START)
+		wantRunning(2)
 	})
 }

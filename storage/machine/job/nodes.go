@@ -45,7 +45,7 @@ func (s *step) expire(nodes []*work.Node) {
 	}
 }
 
-// forgetNodes deletes the records of removed nodes. The leader has seen to it that no live job or local volume names
+// forgetNodes deletes the records of removed nodes. The leader has seen to it that no live job or local volume needs
 // them, and nothing is placed on a node without a lease.
 func (s *step) forgetNodes(nodes []*work.Node) {
 	for _, gone := range nodes {
