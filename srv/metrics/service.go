@@ -136,10 +136,25 @@ func historyConfig(cfg Config, dir string) history.Config {
 func newCopier(env *tree.Env, to *segment.Archive, of history.Config, store func() *history.Store) *segment.Copier {
 	return segment.NewCopier(segment.Config{
 		Archive: to, Node: env.Name, Dir: of.Dir, Now: env.Now, Log: env.Log,
-		Sealed:    func() []segment.File { return sealed(store()) },
+		Sealed:    func() []segment.File { return ownFiles(env, sealed(store())) },
 		Retention: func() segment.Retention { return segment.Retention{Age: of.Retention, Bytes: of.MaxBytes} },
 		Sweeps:    func() bool { _, err := env.Replicas.Leading(dc.MetaGroup); return err == nil },
 	})
+}
+
+// ownFiles leaves out a worker's block that ends before its join, which members refuse as that of an earlier node. The
+// time of the first sample is rounded down, so a block with only that sample can.
+func ownFiles(env *tree.Env, files []segment.File) []segment.File {
+	if !env.Worker {
+		return files
+	}
+	nodes := env.Map().GetNodes()
+	self := slices.IndexFunc(nodes, func(n *dcpb.MetaMapNode) bool { return dc.NodeID(n.Id) == env.Node })
+	if self < 0 {
+		return files
+	}
+	joined := time.UnixMilli(nodes[self].JoinedMs)
+	return slices.DeleteFunc(files, func(f segment.File) bool { return f.End.Unix() < joined.Unix() })
 }
 
 func (s *Service) dir() string { return filepath.Join(s.env.Dir, "metrics") }
