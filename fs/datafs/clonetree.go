@@ -3,12 +3,11 @@ package datafs
 import (
 	"cmp"
 	"context"
-	"fmt"
-	"os"
 	"path"
 	"path/filepath"
-	"strings"
+	"slices"
 
+	"missingos/fs/internal/caller"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -84,12 +83,8 @@ func seesAllFiles(who dc.Principal) bool {
 	if who.Job != "" {
 		return true
 	}
-	mounts, _ := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", who.PID))
-	for line := range strings.Lines(string(mounts)) {
-		before, _, ours := strings.Cut(line, " - fuse.dc ")
-		if fields := strings.Fields(before); ours && len(fields) > 3 && (fields[3] == "/" || fields[3] == "/data") {
-			return true
-		}
-	}
-	return false
+	table, _ := caller.Mounts(who.PID) // a process whose mounts are unknown does not see all
+	return slices.ContainsFunc(table, func(m *caller.Mount) bool {
+		return m.FSType == "fuse.dc" && (m.Root == "/" || m.Root == "/data")
+	})
 }
