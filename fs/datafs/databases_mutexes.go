@@ -2,18 +2,15 @@ package datafs
 
 import (
 	"context"
-	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/datafs/internal/dbindex"
-	"missingos/fs/datafs/internal/host"
 	"missingos/fs/datafs/internal/turns"
+	"missingos/fs/internal/caller"
 	"missingos/fs/internal/mounts"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
@@ -126,14 +123,11 @@ func (m *member) wakeWaiters(ctx context.Context) error {
 
 // abandonMutexes follows a fault that has failed. If that thread is exiting, the kernel cannot free its mutexes.
 func (m *member) abandonMutexes(thread uint32) {
-	const exiting = 0x4 // PF_EXITING
-	process, err := procfs.NewProc(int(thread))
-	if err != nil || m.state().Mutexes.Own == 0 {
+	if m.state().Mutexes.Own == 0 || caller.Exiting(thread) != caller.Yes {
 		return
 	}
-	stat, _ := process.Stat()
-	status, _ := process.NewStatus()
-	if stat.Flags&exiting == 0 || len(status.NSpids) == 0 {
+	id, known := caller.StatusOf(thread).InnerID()
+	if !known {
 		return
 	}
 	m.view.blocks.background(func(ctx context.Context) {
@@ -141,7 +135,6 @@ func (m *member) abandonMutexes(thread uint32) {
 		defer func() { <-m.step }()
 		ctx, _ = m.index.asUser(ctx)
 		header, _ := m.index.readHeader(ctx, 0)
-		id := uint32(status.NSpids[len(status.NSpids)-1])
 		dead := ask(m, func(t *turns.Member) dbindex.Mutexes { return t.HolderDied(&header, id) })
 		for mutex, at := range mutexBytes {
 			if dead&mutex != 0 {
@@ -158,16 +151,16 @@ func (f *FS) failWaiters(lost func(file.Ino) bool) {
 	if err != nil { // the task has ended
 		return
 	}
-	processes, _ := host.Processes()
+	processes := caller.Processes()
 	for life := f.own.life; len(processes) > 0 && retry.Sleep(life, time.Second); {
-		processes = slices.DeleteFunc(processes, func(p procfs.Proc) bool {
+		processes = slices.DeleteFunc(processes, func(process uint32) bool {
 			mapped := false
-			err := eachMapping(life, dropWithin, procfs.Procs{p}, func(m *procfs.ProcMap) {
-				ino, name := file.Ino(m.Inode), strings.TrimSuffix(m.Pathname, " (deleted)")
+			err := caller.EachMapping(life, process, func(m caller.Mapping) {
+				ino, name := file.Ino(m.Inode), strings.TrimSuffix(m.Path, " (deleted)")
 				isIndex := namesIndex(name, dbindex.LMDB)
-				if m.Dev == device && m.Offset == 0 && isIndex && lost(ino) && f.member(ino) == nil {
+				if m.Device == device && m.Offset == 0 && isIndex && lost(ino) && f.member(ino) == nil {
 					mapped = true
-					signalWaiters(p.PID, m.StartAddr)
+					signalWaiters(process, m.Start)
 				}
 			})
 			return err == nil && !mapped
@@ -175,14 +168,12 @@ func (f *FS) failWaiters(lost func(file.Ino) bool) {
 	}
 }
 
-func signalWaiters(pid int, header uintptr) {
-	threads, _ := procfs.AllThreads(pid)
-	for _, thread := range threads {
-		var number, address, operation, value uintptr
-		call, _ := os.ReadFile(fmt.Sprintf("/proc/%d/syscall", thread.PID))
-		_, _ = fmt.Sscan(string(call), &number, &address, &operation, &value)
-		if number == unix.SYS_FUTEX && address-header < dbindex.HeaderBytes && dbindex.WaitsForRemote(uint32(value)) {
-			_ = unix.Kill(pid, unix.SIGBUS) // that thread may block it
+func signalWaiters(process uint32, header uint64) {
+	for _, call := range caller.Calls(process) {
+		address, _ := call.Argument(0)
+		value, _ := call.Argument(2)
+		if call.Is(unix.SYS_FUTEX) && address-header < dbindex.HeaderBytes && dbindex.WaitsForRemote(uint32(value)) {
+			_ = unix.Kill(int(process), unix.SIGBUS) // that thread may block it
 		}
 	}
 }

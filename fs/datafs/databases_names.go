@@ -2,15 +2,11 @@ package datafs
 
 import (
 	"context"
-	"fmt"
-	"os"
-	"strconv"
 	"strings"
 	"sync"
 
-	"github.com/prometheus/procfs"
-
 	"missingos/fs/datafs/internal/dbindex"
+	"missingos/fs/internal/caller"
 	"missingos/srv/dc/file"
 )
 
@@ -66,24 +62,9 @@ func (n *inode) indexName(ctx context.Context, l file.Lock) (name string, is boo
 // indexPath is indexName by the path under which the thread of l has the file open, which takes a look at each of its
 // descriptors. If the thread cannot be inspected, the byte of the lock has to do.
 func (n *inode) indexPath(l file.Lock) (path string, is bool) {
-	process, err := procfs.NewProc(int(l.PID))
-	if err != nil {
+	path, open := caller.OpenPath(l.PID, uint64(n.ino), func(path string) bool { return namesIndex(path, engineOf(l)) })
+	if open == caller.Unknown {
 		return n.ino.String(), true
 	}
-	descriptors, err := process.FileDescriptors()
-	if err != nil {
-		return n.ino.String(), true
-	}
-	for _, fd := range descriptors {
-		path, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", l.PID, fd))
-		path = strings.TrimSuffix(path, " (deleted)") // also after a lookup that has failed
-		if !namesIndex(path, engineOf(l)) {
-			continue
-		}
-		info, err := process.FDInfo(fmt.Sprint(fd))
-		if err == nil && (info.Ino == "" || info.Ino == strconv.FormatUint(uint64(n.ino), 10)) { // from Linux 5.14 on
-			return pathIn(process, path), true
-		}
-	}
-	return "", false
+	return path, open == caller.Yes
 }

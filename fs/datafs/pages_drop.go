@@ -1,17 +1,15 @@
 package datafs
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"maps"
-	"os"
 	"slices"
-	"strconv"
 	"time"
 
 	"missingos/fs/datafs/internal/kernelcache"
 	"missingos/fs/datafs/internal/pagecache"
+	"missingos/fs/internal/caller"
 	"missingos/srv/dc"
 )
 
@@ -214,12 +212,7 @@ func (n *inode) awaitReaders(ctx context.Context, p *connPages, readers map[uint
 
 // mayBeRunning is false for a thread that has ended or waits interruptibly. Those of other pid namespaces are all 0.
 func mayBeRunning(thread uint32) bool {
-	stat, err := os.ReadFile("/proc/" + strconv.FormatUint(uint64(thread), 10) + "/stat")
-	if err != nil {
-		return thread == 0
-	}
-	state := bytes.TrimSpace(stat[bytes.LastIndexByte(stat, ')')+1:])
-	return bytes.HasPrefix(state, []byte("R")) || bytes.HasPrefix(state, []byte("D"))
+	return thread == 0 || caller.Running(thread) == caller.Yes
 }
 
 // dropAllPages is dropPages for all connections.

@@ -5,12 +5,10 @@ import (
 	"maps"
 	"os"
 	"slices"
-	"time"
 
-	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 
-	"missingos/fs/datafs/internal/host"
+	"missingos/fs/internal/caller"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -18,9 +16,6 @@ import (
 
 // When two connections of a node store to the same bytes, the one that came to the file later fails
 // (docs/design/mount.md#shared-memory).
-
-// procTick is the unit of times in /proc.
-const procTick = 10 * time.Millisecond
 
 // awaitEarlier comes before pages are written back. Connections that were there first write theirs back first, if they
 // have any of the same, so that a clash is found before a store of the newcomer counts.
@@ -76,19 +71,12 @@ func (f *FS) failMappers(n *inode) {
 
 // signalOpener sends SIGBUS to the process that has opened h, unless its id may have gone to another since.
 func (h *handle) signalOpener() {
-	thread, err := procfs.NewProc(int(h.opener))
-	if err != nil {
+	process, _, known := caller.StatusOf(h.opener).Process()
+	if !known || int(process) == os.Getpid() {
 		return
 	}
-	status, _ := thread.NewStatus()
-	processes, _ := host.Processes()
-	i := slices.IndexFunc(processes, func(p procfs.Proc) bool { return p.PID == status.TGID })
-	if i < 0 || status.TGID == os.Getpid() {
-		return
-	}
-	stat, err := processes[i].Stat()
-	if err == nil && time.Duration(stat.Starttime)*procTick <= h.openedAt {
-		_ = unix.Kill(stat.PID, unix.SIGBUS) // it may have ended
+	if started, known := caller.Started(process); known && started <= h.openedAt {
+		_ = unix.Kill(int(process), unix.SIGBUS) // it may have ended
 	}
 }
 

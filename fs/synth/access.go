@@ -1,13 +1,12 @@
 package synth
 
 import (
-	"bytes"
 	"context"
 	"slices"
-	"strconv"
 
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/internal/caller"
 	"missingos/srv/dc"
 )
 
@@ -36,13 +35,12 @@ func Creating(ctx context.Context) dc.Principal {
 	if !ok {
 		return p
 	}
-	status := readStatus(v.pid)
+	status := caller.StatusOf(v.pid)
 	if v.lacksGroups(p) {
-		p.Groups = append([]uint32{}, status.groups()...)
+		p.Groups = append([]uint32{}, status.Groups()...)
 		KeepGroups(ctx, p.Groups)
 	}
-	umask, _ := strconv.ParseUint(string(status.line("Umask")), 8, 32)
-	p.Umask = keepUmask(ctx, uint32(umask))
+	p.Umask = keepUmask(ctx, status.Umask())
 	return p
 }
 
@@ -63,30 +61,22 @@ func ByPath(ctx context.Context) context.Context {
 	if !ok || p.UID == 0 || ctx.Value(descriptorKey{}) != nil {
 		return ctx
 	}
-	status := readStatus(v.pid)
-	uid, _ := status.fileID("Uid")
-	gid, known := status.fileID("Gid")
-	capabilities, err := strconv.ParseUint(string(status.line("CapEff")), 16, 64)
+	status := caller.StatusOf(v.pid)
+	uid, gid, knownIDs := status.FileIDs()
+	capabilities, known := status.Capabilities()
 	inImage := v.door.guest.InRange(uid)
-	if !known || uid != p.UID && !inImage || err != nil || capabilities&overriding != 0 {
+	if !knownIDs || uid != p.UID && !inImage || !known || capabilities&overriding != 0 {
 		return ctx
 	}
 	if inImage { // no user of an image has more than the task has in /dc
 		p.ByPath, p.KernelGroups = true, append([]uint32{p.GID}, p.Groups...)
 		return dc.WithPrincipal(ctx, p)
 	}
-	p.ByPath, p.KernelGroups = true, append([]uint32{gid}, status.groups()...)
+	p.ByPath, p.KernelGroups = true, append([]uint32{gid}, status.Groups()...)
 	if g := v.door.guest; g != nil && g.RootID != 0 && slices.Contains(p.KernelGroups, g.RootID) {
 		p.KernelGroups[slices.Index(p.KernelGroups, g.RootID)] = 0 // as the task's mount shows that group
 	}
 	return dc.WithPrincipal(ctx, p)
-}
-
-// fileID returns the last id of the line Uid or Gid, which is the one that counts for files.
-func (s procStatus) fileID(name string) (id uint32, ok bool) {
-	line := s.line(name)
-	n, err := strconv.ParseUint(string(line[bytes.LastIndexByte(line, '\t')+1:]), 10, 32)
-	return uint32(n), err == nil
 }
 
 // CheckOpen returns dc.Denied unless the caller may open a file with the flags of open(2). The kernel checks the file that
@@ -129,8 +119,7 @@ func RecheckOpen(ctx context.Context, path string, f dc.Perm, flags uint32) erro
 	if err == nil {
 		return nil
 	}
-	if capabilities, unknown := strconv.ParseUint(string(statusLine(v.pid, "CapEff")), 16, 64); unknown != nil ||
-		capabilities != 0 {
+	if capabilities, known := caller.StatusOf(v.pid).Capabilities(); !known || capabilities != 0 {
 		return nil
 	}
 	return err

@@ -2,7 +2,6 @@ package synth
 
 import (
 	"context"
-	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
@@ -41,15 +40,4 @@ func TestADescriptorIsFoundBehindManyOthers(t *testing.T) {
 	if f.Close(); found(t.Context()) {
 		t.Error("the closed file was found")
 	}
-}
-
-func FuzzParseDescriptor(f *testing.F) {
-	f.Add(int64(7), uint32(unix.O_APPEND), uint64(1<<62), "lock:\t1: FLOCK\nino:\t2\n")
-	f.Fuzz(func(t *testing.T, position int64, flags uint32, inode uint64, rest string) {
-		parseDescriptor([]byte(rest))
-		info := fmt.Appendf(nil, "pos:\t%d\nflags:\t0%o\nmnt_id:\t5\nino:\t%d\n%s", position, flags, inode, rest)
-		if got := parseDescriptor(info); got != (Descriptor{inode, flags, position}) {
-			t.Errorf("%q gives %+v", info, got)
-		}
-	})
 }

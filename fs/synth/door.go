@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -15,6 +14,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/internal/caller"
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/span"
@@ -309,7 +309,7 @@ const (
 	maxCommandNames = 1024
 )
 
-// of reads /proc/PID/comm, which takes none of the locks that a process may hold while it waits for its own file operation (cmdline does).
+// of returns "" for a name that is unknown.
 func (c *commandNames) of(pid uint32) string {
 	if pid == 0 {
 		return ""
@@ -321,8 +321,7 @@ func (c *commandNames) of(pid uint32) string {
 	if ok && now.Before(n.expires) {
 		return n.name
 	}
-	comm, _ := os.ReadFile(procPath(pid, "comm"))
-	name := strings.TrimSuffix(string(comm), "\n")
+	name := caller.Command(pid)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.names == nil || len(c.names) >= maxCommandNames {

@@ -3,11 +3,11 @@ package synth
 import (
 	"bytes"
 	"context"
-	"strconv"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/internal/caller"
 	"missingos/srv/dc"
 )
 
@@ -29,18 +29,18 @@ func ParseFence(value []byte) (dc.Fence, error) {
 // maxAncestors bounds how far up a descriptor's owner is looked for.
 const maxAncestors = 16
 
-// OpenedBy gives those of handles that the process of thread caller has opened, or else the nearest of its ancestors that has opened any. opener tells
-// which thread opened a handle; one that has ended is nobody's. Without any the error says what to do.
-func OpenedBy[H any](caller uint32, handles []H, opener func(H) uint32) ([]H, error) {
+// OpenedBy gives those of handles that the process of a thread has opened, or else the nearest of its ancestors that
+// has opened any. opener tells which thread opened a handle; one that has ended is nobody's. Without any the error says
+// what to do.
+func OpenedBy[H any](thread uint32, handles []H, opener func(H) uint32) ([]H, error) {
 	byProcess := map[uint32][]H{}
 	for _, h := range handles {
-		if process, _, ok := processOf(opener(h)); ok {
+		if process, _, ok := caller.StatusOf(opener(h)).Process(); ok {
 			byProcess[process] = append(byProcess[process], h)
 		}
 	}
-	thread := caller
 	for range maxAncestors {
-		process, parent, ok := processOf(thread)
+		process, parent, ok := caller.StatusOf(thread).Process()
 		if !ok {
 			break
 		}
@@ -51,23 +51,6 @@ func OpenedBy[H any](caller uint32, handles []H, opener func(H) uint32) ([]H, er
 	}
 	return nil, dc.Errorf(dc.Invalid, "setxattr", FenceXattr,
 		"no descriptor of this file is open for writing in the calling process or one above it: open it first, as in exec 8<>FILE; setfattr -n %s -v TOKEN@LOCK /dev/fd/8", FenceXattr)
-}
-
-// processOf gives the process of a thread, and that one's parent.
-func processOf(thread uint32) (process, parent uint32, ok bool) {
-	if thread == 0 {
-		return 0, 0, false // of another pid namespace
-	}
-	return readStatus(thread).process()
-}
-
-func (s procStatus) process() (process, parent uint32, ok bool) {
-	field := func(name string) uint32 {
-		n, _ := strconv.ParseUint(string(s.line(name)), 10, 32)
-		return uint32(n)
-	}
-	process, parent = field("Tgid"), field("PPid")
-	return process, parent, process != 0
 }
 
 // setFence conditions the writes of the caller's descriptors of a file.

@@ -1,17 +1,14 @@
 package synth
 
 import (
-	"bytes"
 	"context"
 	"log/slog"
-	"os"
-	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/internal/caller"
 	"missingos/srv/dc"
 	"missingos/srv/dc/leaseclock"
 	"missingos/srv/dc/work"
@@ -109,18 +106,6 @@ func WithinGrants(ctx context.Context) context.Context {
 // FirstNumber is where to begin to number nodes and handles: above all that an earlier daemon has given out on a connection which is still there.
 func FirstNumber() uint64 { return uint64(leaseclock.Now()) }
 
-// Groups reads the supplementary groups of a process.
-func Groups(pid uint32) []uint32 { return readStatus(pid).groups() }
-
-func (s procStatus) groups() (list []uint32) {
-	for word := range bytes.FieldsSeq(s.line("Groups")) {
-		if g, err := strconv.ParseUint(string(word), 10, 32); err == nil {
-			list = append(list, uint32(g))
-		}
-	}
-	return list
-}
-
 // Privileged tells whether the kernel lets the caller pass over the modes and owners of all files: whether it has CAP_DAC_OVERRIDE and CAP_FOWNER in
 // the daemon's user namespace (capabilities(7)). A task has not, nor has a process that the daemon cannot see.
 // Capabilities do not count for root while it is logged in as another user, or needs a login and has none.
@@ -130,45 +115,6 @@ func Privileged(ctx context.Context) bool {
 	if p, _ := dc.PrincipalOf(ctx); !ok || v.door.guest != nil || unchecked(p) || anonymous(p) {
 		return false
 	}
-	has, err := strconv.ParseUint(string(statusLine(v.pid, "CapEff")), 16, 64)
-	ours, _ := os.Readlink("/proc/self/ns/user") // a kernel without user namespaces has neither link
-	theirs, _ := os.Readlink(procPath(v.pid, "ns/user"))
-	return err == nil && has&want == want && theirs == ours
-}
-
-// A procStatus is the content of /proc/PID/status, which takes none of the locks that the process may hold. It is empty
-// if there is no such process.
-type procStatus []byte
-
-// readStatus avoids os.ReadFile, which takes twice as long, since it is called for each change by path.
-func readStatus(pid uint32) (status procStatus) {
-	fd, err := unix.Open(procPath(pid, "status"), unix.O_RDONLY|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return nil
-	}
-	defer unix.Close(fd)
-	for {
-		status = slices.Grow(status, 2*dc.KiB)
-		n, err := unix.Read(fd, status[len(status):cap(status)])
-		if err != nil {
-			return nil
-		}
-		if status = status[:len(status)+n]; len(status) < cap(status) { // the kernel gives all that fits
-			return status
-		}
-	}
-}
-
-// line returns the value of a line other than the first.
-func (s procStatus) line(name string) []byte {
-	_, rest, _ := bytes.Cut(s, []byte("\n"+name+":"))
-	line, _, _ := bytes.Cut(rest, []byte("\n"))
-	return bytes.TrimSpace(line)
-}
-
-// statusLine reads one value of /proc/PID/status.
-func statusLine(pid uint32, name string) []byte { return readStatus(pid).line(name) }
-
-func procPath(pid uint32, name string) string {
-	return "/proc/" + strconv.FormatUint(uint64(pid), 10) + "/" + name
+	has, known := caller.StatusOf(v.pid).Capabilities()
+	return known && has&want == want && caller.SharesUserNamespace(v.pid) == caller.Yes
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/internal/caller"
 	"missingos/fs/synth/internal/copies"
 	"missingos/srv/dc"
 	"missingos/srv/dc/retry"
@@ -232,12 +233,12 @@ func (u *inodeUser) beginCopy(in *fuse.ReadIn, v copies.Version) ([]byte, fuse.S
 	return pagesOrStatus(u.state.PagesAgain(requestOf(&in.InHeader), int64(in.Offset), int64(in.Offset)+int64(in.Size)))
 }
 
-// maps tells whether a read of pages, whose thread is in the call c, is for a mapping.
-func (u *inodeUser) maps(c systemCall) bool {
+// maps tells whether a read of pages, whose thread is in the call c, is for a mapping. An unknown call copies.
+func (u *inodeUser) maps(c caller.Call) bool {
 	call := copies.OtherCall
-	if c == nil || c.copies() {
+	if c == nil || c.Copies() {
 		call = copies.Copying
-	} else if c.is(pageFault) {
+	} else if c.Is(caller.PageFault) {
 		call = copies.Faulting
 	}
 	u.inode.mu.Lock()

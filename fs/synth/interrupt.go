@@ -2,11 +2,11 @@ package synth
 
 import (
 	"context"
-	"strconv"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/internal/caller"
 	"missingos/srv/dc/retry"
 )
 
@@ -47,11 +47,11 @@ func (o *operation) giveUp(ctx context.Context, thread uint32) {
 		if !retry.Sleep(ctx, wait) {
 			return
 		}
-		status, ending := readStatus(thread), o.door.ending.Load()
+		status, ending := caller.StatusOf(thread), o.door.ending.Load()
 		if ending && status == nil && !o.long.Load() { // a restart would make a cancelled change again
 			continue
 		}
-		if ending && o.long.Load() || status.askedToStop() {
+		if ending && o.long.Load() || askedToStop(status) {
 			return
 		}
 	}
@@ -98,23 +98,8 @@ func beginLongChange(ctx context.Context) (end func()) {
 
 // askedToStop tells whether one of stopSignals waits for a thread. Of those that the process handles only SIGINT
 // counts: a server that reloads or drains goes on with its calls. It says yes for a thread that it cannot see.
-func (s procStatus) askedToStop() bool {
-	m, seen := s.signals()
-	handled := m.caught &^ (1 << (unix.SIGINT - 1))
-	return !seen || m.pending&^handled&stopSignals != 0
-}
-
-// signalMasks are a thread's signals. Those that it blocks do not count as pending.
-type signalMasks struct{ pending, caught, ignored uint64 }
-
-func (s procStatus) signals() (m signalMasks, seen bool) {
-	seen = true
-	mask := func(name string) uint64 {
-		signals, err := strconv.ParseUint(string(s.line(name)), 16, 64)
-		seen = seen && err == nil
-		return signals
-	}
-	m.pending, m.caught = (mask("SigPnd")|mask("ShdPnd"))&^mask("SigBlk"), mask("SigCgt")
-	m.ignored, _ = strconv.ParseUint(string(s.line("SigIgn")), 16, 64) // without it, none counts as ignored
-	return m, seen
+func askedToStop(status caller.Status) bool {
+	signals, known := status.Signals()
+	handled := signals.Caught &^ (1 << (unix.SIGINT - 1))
+	return !known || signals.Pending&^handled&stopSignals != 0
 }

@@ -1,16 +1,10 @@
 package synth
 
 import (
-	"bytes"
 	"context"
-	"os"
-	"path/filepath"
-	"strconv"
-	"time"
-)
 
-// closeScanWait bounds the search for other descriptors: /proc can block on a process that waits for this mount.
-const closeScanWait = time.Second
+	"missingos/fs/internal/caller"
+)
 
 // anyPosition is the position of a file whose writes do not tell where they leave it, such as a stream.
 const anyPosition = -1
@@ -59,27 +53,9 @@ func (s SavedCloseTracker) Restore() CloseTracker {
 // with its children and ancestors. Descriptors of other processes, and of those that the daemon may not inspect, are
 // missed. A separate open of the same file can be taken for this one, so Release must do what a flush has left undone.
 func (t CloseTracker) IsLast(ctx context.Context) bool {
-	caller := threadOf(ctx)
-	return findsNone(func(search context.Context) bool { return t.heldAround(search, caller) })
-}
-
-// findsNone tells whether a search for a descriptor has come to its end in time, and without one.
-func findsNone(find func(context.Context) bool) bool {
-	search, cancel := context.WithTimeout(context.Background(), closeScanWait) // a signal does not end a close
-	defer cancel()
-	held := make(chan bool, 1)
-	go func() { held <- find(search) }()
-	select {
-	case held := <-held:
-		return !held && search.Err() == nil
-	case <-search.Done():
-		return false
-	}
-}
-
-func threadOf(ctx context.Context) uint32 {
-	v, _ := ctx.Value(visitKey{}).(visit)
-	return v.pid
+	closer := threadOf(ctx)
+	held := caller.Search(caller.CloseTimeout, func(search context.Context) bool { return t.heldAround(search, closer) })
+	return held == caller.No // a search that has not finished may have missed one
 }
 
 // matcher recognises the file's descriptors during a flush by caller.
@@ -91,74 +67,51 @@ func (t CloseTracker) matcher(caller uint32) func(Descriptor) bool {
 	}
 }
 
-func (t CloseTracker) heldAround(ctx context.Context, caller uint32) bool {
-	same := t.matcher(caller)
+func (t CloseTracker) heldAround(ctx context.Context, closer uint32) bool {
+	same := t.matcher(closer)
 	seen := map[uint32]bool{0: true}
 	holds := func(thread uint32) bool {
 		first := !seen[thread]
 		seen[thread] = true
 		return first && HasDescriptor(ctx, thread, same)
 	}
-	if holds(t.opener) || holds(t.writer) || holds(caller) {
+	if holds(t.opener) || holds(t.writer) || holds(closer) {
 		return true
 	}
-	for _, child := range childrenOf(caller) {
+	for _, child := range caller.Children(closer) {
 		if holds(child) {
 			return true
 		}
 	}
-	opener, _, _ := processOf(t.opener)
+	opener, _, _ := caller.StatusOf(t.opener).Process()
 	for range maxAncestors {
-		process, parent, ok := processOf(caller)
+		process, parent, ok := caller.StatusOf(closer).Process()
 		if !ok || process == opener { // nobody above the opener has inherited the file
 			break
 		}
 		if holds(parent) {
 			return true
 		}
-		caller = parent
+		closer = parent
 	}
 	return false
 }
 
 // heldSince looks at the processes that were started after the one with the id after. Any heir is among them.
-func (t CloseTracker) heldSince(ctx context.Context, caller, after uint32) bool {
+func (t CloseTracker) heldSince(ctx context.Context, closer, after uint32) bool {
 	const rounds = 2 // an heir may fork and exit during the first
 	for range rounds {
-		newest := newestProcess()
+		newest := caller.NewestProcess()
 		if newest == after {
 			break
 		}
-		entries, _ := os.ReadDir("/proc")
-		for _, e := range entries {
-			n, err := strconv.ParseUint(e.Name(), 10, 32)
-			younger := uint32(n)-after-1 < newest-after // also when the ids have wrapped around
-			if err == nil && younger && HasDescriptor(ctx, uint32(n), t.matcher(caller)) {
+		for _, process := range caller.Processes() {
+			younger := process-after-1 < newest-after // also when the ids have wrapped around
+			if younger && HasDescriptor(ctx, process, t.matcher(closer)) {
 				return true
 			}
 		}
 		after = newest
 	}
 	return false
-}
-
-// newestProcess returns the id that the kernel has given out last (proc_loadavg(5)).
-func newestProcess() uint32 {
-	text, _ := os.ReadFile("/proc/loadavg")
-	id, _ := strconv.ParseUint(string(bytes.TrimSpace(text[bytes.LastIndexByte(text, ' ')+1:])), 10, 32)
-	return uint32(id)
-}
-
-// childrenOf lists the child processes of all threads in the process of a thread.
-func childrenOf(thread uint32) (children []uint32) {
-	lists, _ := filepath.Glob(procPath(thread, "task/*/children")) // the pattern is valid
-	for _, path := range lists {
-		list, _ := os.ReadFile(path)
-		for word := range bytes.FieldsSeq(list) {
-			if pid, err := strconv.ParseUint(string(word), 10, 32); err == nil {
-				children = append(children, uint32(pid))
-			}
-		}
-	}
-	return children
 }

@@ -3,15 +3,25 @@ package synth
 import (
 	"context"
 	"maps"
-	"strings"
+	"sync"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/internal/caller"
 	"missingos/fs/synth/internal/copies"
 	"missingos/srv/dc"
 )
+
+const (
+	pageBytes = 4 * dc.KiB // or a multiple of it
+	// spliceBytes is the most that copy_file_range(2) reads at a time.
+	spliceBytes = 16 * pageBytes
+)
+
+// splicesDirectly tells whether the kernel is older than 6.5, in which splice(2) is like read(2) with direct I/O.
+var splicesDirectly = sync.OnceValue(func() bool { return !caller.KernelFrom(6, 5) })
 
 // A WholeReader is a [Reader] of a small content that is replaced as a whole. sendfile(2) and its like get one version
 // of it, or EINVAL, upon which programs fall back to read(2). Other files must only grow.
@@ -65,7 +75,7 @@ func (s *Server) rememberFile(n Node, at place, a *fuse.Attr, h *fuse.InHeader) 
 	s.watchers.noteLookup(h.Pid, a.Ino)
 	switch {
 	case s.lookUp(id, &e.inode, h, told):
-	case e.inode.shareInstead() || s.needsUsualInode(id, h.Pid) || s.callNeedsUsualInode(id, callOf(h.Pid)):
+	case e.inode.shareInstead() || s.needsUsualInode(id, h.Pid) || s.callNeedsUsualInode(id, caller.CallOf(h.Pid)):
 		if e.inode.lookUpAnyway(h, told) {
 			s.hideAnswer(id, &e.inode)
 		}
@@ -80,11 +90,17 @@ func (s *Server) rememberFile(n Node, at place, a *fuse.Attr, h *fuse.InHeader) 
 	return id
 }
 
+// opensPath tells whether a thread is seen to be opening a file with O_PATH.
+func opensPath(thread uint32) bool {
+	flags, ok := caller.CallNow(thread).Opens()
+	return ok && flags&(unix.O_PATH|unix.O_DIRECTORY) == unix.O_PATH
+}
+
 // needsUsualInode tells whether a thread may be under a rule of Landlock for the file, which holds for one inode only.
 // Such a thread has no_new_privs. So has every task, where the sign is that the file was opened with O_PATH.
 func (s *Server) needsUsualInode(id uint64, thread uint32) bool {
 	if s.door.guest == nil {
-		return string(statusLine(thread, "NoNewPrivs")) == "1"
+		return caller.StatusOf(thread).NoNewPrivileges() == caller.Yes
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -92,11 +108,11 @@ func (s *Server) needsUsualInode(id uint64, thread uint32) bool {
 }
 
 // callNeedsUsualInode tells whether a call makes a rule of Landlock or a watch, or a write that a watch must hear of.
-func (s *Server) callNeedsUsualInode(id uint64, c systemCall) bool {
-	if flags, opens := parseOpening(strings.Join(c, " ")); opens {
+func (s *Server) callNeedsUsualInode(id uint64, c caller.Call) bool {
+	if flags, opens := c.Opens(); opens {
 		return flags&unix.O_PATH != 0 || writes(flags) && s.isWatched(id)
 	}
-	return c.is(unix.SYS_INOTIFY_ADD_WATCH)
+	return c.Is(unix.SYS_INOTIFY_ADD_WATCH)
 }
 
 func (s *Server) isWatched(id uint64) bool {
@@ -191,7 +207,7 @@ func (s *Server) hideAnswer(node uint64, k *kernelInode) {
 func (s *Server) showContent(h *fuse.InHeader, content []byte) {
 	k, _ := s.inodeOf(h.NodeId)
 	for _, u := range k.expected(h.Uid) {
-		if sameProcess(u.opener, h.Pid) {
+		if caller.SameProcess(u.opener, h.Pid) == caller.Yes {
 			u.target.noteStat(content)
 		}
 	}
@@ -207,12 +223,12 @@ func (o *open) isCopy(in *fuse.ReadIn) bool {
 		return false
 	}
 	if o.stream { // the kernel would keep the pipe locked while this read waits, so nobody could read the last one
-		return in.Size%pageBytes == 0 && sendsToPipe(in.Pid)
+		return in.Size%pageBytes == 0 && caller.SendsToPipe(in.Pid) == caller.Yes
 	}
 	_, whole := o.h.(WholeReader)
 	p := o.user.pageState()
 	likely := p.Copier != 0 || in.Offset == 0 && int64(in.Size) <= max(p.Told.Size, spliceBytes)
-	return whole && !p.Raised && likely && callOf(in.Pid).is(unix.SYS_COPY_FILE_RANGE)
+	return whole && !p.Raised && likely && caller.CallOf(in.Pid).Is(unix.SYS_COPY_FILE_RANGE)
 }
 
 // readPages answers such a READ. The kernel takes a short answer for the end of the file. EINVAL is not recorded as an
@@ -232,7 +248,7 @@ func (s *Server) readPages(ctx context.Context, o *open, r Reader, in *fuse.Read
 		return 0, fuse.EINVAL
 	case isWhole && p.Known:
 		content, st := o.user.pages(in)
-		if st != fuse.OK && o.user.maps(callOf(in.Pid)) { // which follows the file, and would die of an error
+		if st != fuse.OK && o.user.maps(caller.CallOf(in.Pid)) { // which follows the file, and would die of an error
 			break
 		}
 		if st == fuse.EINVAL {

@@ -3,14 +3,12 @@ package synth
 import (
 	"context"
 	"errors"
-	"fmt"
-	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"time"
 
+	"missingos/fs/internal/caller"
 	"missingos/srv/dc"
 )
 
@@ -49,22 +47,21 @@ func (t *threadPair) returned(err error) {
 
 // sharedLocked tells whether the caller is a thread of Python, and another thread reads what it writes, or the reverse.
 func (h *pipeline[R]) sharedLocked(ctx context.Context) bool {
-	t, caller := &h.threads, threadOf(ctx)
+	t, thread := &h.threads, threadOf(ctx)
 	if t.reader == t.writer || !h.seekable() || NonBlocking(ctx) {
 		return false
 	}
-	if program, _ := os.Readlink(procPath(caller, "exe")); !strings.HasPrefix(filepath.Base(program), "python") {
+	if program, known := caller.Program(thread); !known || !strings.HasPrefix(program, "python") {
 		return false
 	}
 	other := t.writer
-	if other == caller {
+	if other == thread {
 		other = t.reader
 	}
 	if other == 0 {
-		return string(statusLine(caller, "Threads")) != "1"
+		return caller.StatusOf(thread).SingleThreaded() != caller.Yes
 	}
-	_, err := os.Stat(procPath(caller, fmt.Sprint("task/", other)))
-	return err == nil
+	return caller.SameProcess(thread, other) == caller.Yes
 }
 
 // yieldLocked pauses, each time for longer, and returns dc.Interrupted.
@@ -86,7 +83,7 @@ func (h *pipeline[R]) expectsWriteLocked(ctx context.Context) bool {
 	if h.pipelined || h.caller == nil {
 		return t.yielded < dc.TxnThreadWait
 	}
-	if main, _, _ := processOf(t.reader); main != t.opener { // a pool of threads makes all calls
+	if main, _, _ := caller.StatusOf(t.reader).Process(); main != t.opener { // a pool of threads makes all calls
 		return false
 	}
 	return t.yielded < firstThreadWait && !t.writerAwaitsReader()
@@ -95,12 +92,9 @@ func (h *pipeline[R]) expectsWriteLocked(ctx context.Context) bool {
 // writerAwaitsReader recognizes a program that reads each answer in a helper thread: the writer waits for a lock or an
 // event, and no thread runs that could wake it. The threads are not seen at one moment, so it looks twice.
 func (t *threadPair) writerAwaitsReader() bool {
-	threads, _ := os.ReadDir(procPath(t.reader, "task"))
-	for _, thread := range slices.Repeat(threads, 2) {
-		// The kernel function in which the thread sleeps; "0" if it runs, or if the kernel does not tell.
-		in, _ := os.ReadFile(procPath(t.reader, "task/"+thread.Name()+"/wchan"))
-		runs := len(in) <= 1 && thread.Name() != fmt.Sprint(t.reader)
-		if runs || thread.Name() == fmt.Sprint(t.writer) && !awaitsThread.Match(in) {
+	for _, thread := range slices.Repeat(caller.Threads(t.reader), 2) {
+		in, sleeps := caller.SleepsIn(t.reader, thread) // in doubt it runs
+		if !sleeps && thread != t.reader || thread == t.writer && !awaitsThread.MatchString(in) {
 			return false
 		}
 	}

@@ -4,12 +4,12 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/internal/caller"
 	"missingos/fs/synth/internal/copies"
 	"missingos/srv/dc"
 )
@@ -103,11 +103,11 @@ func (s *Server) renewInode(ctx context.Context, k heldInode, q copies.Question,
 
 // sightOf returns what /proc shows of a thread that has used the file ino, for a stat(2) by the thread asker.
 func sightOf(ctx context.Context, thread, asker uint32, ino uint64) (s copies.Sight) {
-	if unix.Access(procPath(thread, ""), unix.F_OK) != nil {
+	if !caller.Visible(thread) {
 		return s
 	}
-	s.Copying = systemCall(strings.Fields(syscallOf(thread))).copies()
-	s.Stranger = !descendsFrom(asker, thread)
+	s.Copying = caller.CallNow(thread).Copies()
+	s.Stranger = caller.DescendsFrom(asker, thread) != caller.Yes
 	HasDescriptor(ctx, thread, func(d Descriptor) bool {
 		if d.Inode == ino && d.Flags&unix.O_ACCMODE != unix.O_WRONLY {
 			s.Offsets = append(s.Offsets, d.Position)
@@ -142,14 +142,14 @@ func (s *Server) heldInodesOf(h *fuse.InHeader) []heldInode {
 // check the permission of an open, which must not end the copies of other threads. If the call cannot be seen, the
 // thread speaks only for itself.
 func askerOf(ctx context.Context, thread uint32, ino uint64, held []heldInode) (_ copies.Process, stats bool) {
-	call := callOf(thread)
+	call := caller.CallOf(thread)
 	if call == nil {
 		return copies.Process{Threads: []uint32{thread}}, true
 	}
-	if !call.stats() {
+	if !call.Stats() {
 		return copies.Process{}, false
 	}
-	process := copies.Process{Threads: threadsOf(thread)}
+	process := copies.Process{Threads: append(caller.Threads(thread), thread)}
 	if !slices.ContainsFunc(held, func(k heldInode) bool { return k.usedBy(process) }) {
 		process.Heir = HasDescriptor(ctx, thread, func(d Descriptor) bool {
 			return d.Inode == ino && d.Flags&(unix.O_ACCMODE|unix.O_PATH) == unix.O_RDONLY

@@ -5,6 +5,7 @@ import (
 	"math"
 	"sync"
 
+	"missingos/fs/internal/caller"
 	"missingos/srv/dc"
 )
 
@@ -83,11 +84,11 @@ func (r *replay) unread(thread uint32, key string) (behind bool) {
 	start, end := r.start, r.start+int64(len(r.kept))
 	r.mu.Unlock()
 	ino, seen := inode(key), 0
-	atEnd := end == start || hasDescriptor(context.Background(), thread, true, func(d Descriptor) bool {
+	atEnd := end == start || caller.PollerHasDescriptor(thread, func(d Descriptor) bool {
 		seen++
 		behind = behind || d.Inode == ino && d.Position >= start && d.Position < end
 		return d.Inode == ino && d.Position == end || seen > maxDescriptors
-	})
+	}) == caller.Yes
 	return behind && !atEnd
 }
 

@@ -1,13 +1,11 @@
 package synth
 
 import (
-	"bytes"
 	"context"
-	"os"
-	"strconv"
 
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/internal/caller"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/suspend"
 )
@@ -62,28 +60,17 @@ func (o *operation) awaitSignal(ctx context.Context, thread uint32) interruption
 	return signalled
 }
 
+// interruptionOf takes a thread whose signals are unknown to have one.
 func interruptionOf(thread uint32) interruption {
-	status := readStatus(thread)
-	s, seen := status.signals()
-	effective := s.pending &^ s.ignored // a traced thread is woken for ignored signals too
+	status := caller.StatusOf(thread)
+	s, known := status.Signals()
+	effective := s.Pending &^ s.Ignored // a traced thread is woken for ignored signals too
 	switch {
-	case !seen, effective&s.caught != 0, effective&^(jobControlSignals|harmlessSignals) != 0:
+	case !known, effective&s.Caught != 0, effective&^(jobControlSignals|harmlessSignals) != 0:
 		return signalled
-	case effective&jobControlSignals != 0, string(status.line("Threads")) != "1" && siblingStopped(thread):
+	case effective&jobControlSignals != 0,
+		status.SingleThreaded() != caller.Yes && caller.Stopping(thread) == caller.Yes:
 		return stopping
 	}
 	return noSignal
-}
-
-// siblingStopped tells whether another thread has taken a signal that stops the whole process.
-func siblingStopped(thread uint32) bool {
-	siblings, _ := os.ReadDir(procPath(thread, "task"))
-	for _, e := range siblings {
-		id, _ := strconv.ParseUint(e.Name(), 10, 32)
-		state, _, _ := bytes.Cut(statusLine(uint32(id), "State"), []byte(" "))
-		if bytes.ContainsAny(state, "ST") { // the first that is able to stop speaks for all
-			return state[0] == 'T'
-		}
-	}
-	return false
 }

@@ -1,14 +1,12 @@
 package synth
 
 import (
-	"os"
-	"path/filepath"
-	"regexp"
-	"strconv"
 	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/fs/internal/caller"
 )
 
 // watchers knows which files inotify(7) watches. It hears only of writes through the inode that it was given, and FUSE
@@ -23,11 +21,8 @@ type watchers struct {
 	cut   bool // the search has not finished, so any file may be watched
 }
 
-const (
-	searchWithin = 3 * time.Second
-	// The result of a search is used for a second, or for so many times as long as the search took.
-	watchersReuse = 20
-)
+// The result of a search is used for a second, or for watchersReuse times as long as the search took.
+const watchersReuse = 20
 
 // watch tells whether the file with an inode number may be watched.
 func (w *watchers) watch(ino uint64) bool {
@@ -38,9 +33,9 @@ func (w *watchers) watch(ino uint64) bool {
 	if began := time.Now(); began.After(w.until) {
 		w.inos, w.until = map[uint64]bool{}, began.Add(time.Hour)
 		w.mu.Unlock()
-		found, cut := watchedInodes(began.Add(searchWithin))
+		found, known := caller.WatchedInodes()
 		w.mu.Lock()
-		w.cut = cut
+		w.cut = !known
 		for _, watched := range found {
 			w.inos[watched] = true
 		}
@@ -61,34 +56,9 @@ func (w *watchers) noteLookup(thread uint32, ino uint64) {
 	w.mu.Lock()
 	inUse := time.Now().Before(w.until)
 	w.mu.Unlock()
-	if inUse && callOf(thread).is(unix.SYS_INOTIFY_ADD_WATCH) {
+	if inUse && caller.CallOf(thread).Is(unix.SYS_INOTIFY_ADD_WATCH) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		w.inos[ino] = true
 	}
-}
-
-var watchLine = regexp.MustCompile(`(?m)^inotify wd:\w+ ino:(\w+)`)
-
-// watchedInodes passes over processes that end meanwhile, or that the daemon may not inspect.
-func watchedInodes(deadline time.Time) (inos []uint64, cut bool) {
-	processes, _ := filepath.Glob("/proc/[0-9]*")
-	for _, process := range processes {
-		descriptors, _ := os.ReadDir(process + "/fd")
-		for _, fd := range descriptors {
-			if time.Now().After(deadline) {
-				return nil, true
-			}
-			if target, _ := os.Readlink(process + "/fd/" + fd.Name()); target != "anon_inode:inotify" {
-				continue
-			}
-			info, _ := os.ReadFile(process + "/fdinfo/" + fd.Name())
-			for _, watch := range watchLine.FindAllSubmatch(info, -1) {
-				if ino, err := strconv.ParseUint(string(watch[1]), 16, 64); err == nil {
-					inos = append(inos, ino)
-				}
-			}
-		}
-	}
-	return inos, false
 }

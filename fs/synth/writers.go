@@ -1,16 +1,12 @@
 package synth
 
 import (
-	"bytes"
 	"context"
 	"maps"
-	"os"
 	"slices"
-	"strconv"
 	"sync"
 
-	"golang.org/x/sys/unix"
-
+	"missingos/fs/internal/caller"
 	"missingos/srv/dc"
 )
 
@@ -35,15 +31,9 @@ func NewWriters(ctx context.Context) *Writers {
 	opener := Process(ctx)
 	w := &Writers{opener: opener, processes: map[uint32]bool{opener: true}}
 	if HasDescriptor(context.Background(), threadOf(ctx), func(d Descriptor) bool { return d.Inode != 0 }) {
-		w.newest = newestProcess()
+		w.newest = caller.NewestProcess()
 	}
 	return w
-}
-
-// Process gives the id of the caller's process, which all its threads share; 0 if the daemon cannot see it.
-func Process(ctx context.Context) uint32 {
-	process, _, _ := processOf(threadOf(ctx))
-	return process
 }
 
 // Wrote notes a write by the caller of ctx.
@@ -56,7 +46,7 @@ func (w *Writers) Wrote(ctx context.Context) {
 	}
 	w.thread = thread
 	for range maxAncestors {
-		process, parent, ok := processOf(thread)
+		process, parent, ok := caller.StatusOf(thread).Process()
 		if !ok || w.processes[process] {
 			return
 		}
@@ -64,12 +54,12 @@ func (w *Writers) Wrote(ctx context.Context) {
 	}
 }
 
-// Closed notes a flush by the caller of ctx, and reports whether one of the writers has been killed.
+// Closed notes a flush by the caller of ctx, and reports whether one of the writers is known to have been killed.
 func (w *Writers) Closed(ctx context.Context) (killed bool) {
 	w.noteClose(ctx)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.killed = w.killed || wasKilled(threadOf(ctx)) && w.processes[Process(ctx)]
+	w.killed = w.killed || caller.Killed(threadOf(ctx)) == caller.Yes && w.processes[Process(ctx)]
 	return w.killed
 }
 
@@ -87,11 +77,12 @@ func (w *Writers) noteClose(ctx context.Context) {
 // search is widened once any process but the opener has.
 func (w *Writers) IsLast(ctx context.Context, t CloseTracker) bool {
 	w.mu.Lock()
-	shared, caller := w.shared, threadOf(ctx)
+	shared, closer := w.shared, threadOf(ctx)
 	w.mu.Unlock()
-	return w.newest != 0 && caller != 0 && findsNone(func(search context.Context) bool {
-		return t.heldAround(search, caller) || shared && t.heldSince(search, caller, w.newest)
-	})
+	held := func(search context.Context) bool {
+		return t.heldAround(search, closer) || shared && t.heldSince(search, closer, w.newest)
+	}
+	return w.newest != 0 && closer != 0 && caller.Search(caller.CloseTimeout, held) == caller.No
 }
 
 func errWriterKilled(path string) error {
@@ -132,29 +123,4 @@ func (s SavedWriters) Restore() *Writers {
 		w.processes[process] = true
 	}
 	return w
-}
-
-// wasKilled tells whether a thread is closing its files because a signal ends its process.
-func wasKilled(thread uint32) bool {
-	// An exiting thread gives up its memory before its files. Any other must be left alone: reading its stat waits
-	// for an execve, which may be waiting for this flush.
-	if len(statusLine(thread, "VmSize")) > 0 {
-		return false
-	}
-	stat, _ := os.ReadFile(procPath(thread, "stat"))
-	return endedBySignal(stat)
-}
-
-// endedBySignal looks at the exit code in the content of /proc/PID/stat.
-func endedBySignal(stat []byte) bool {
-	const firstAfterName, exitCode = 3, 52 // fields of proc_pid_stat(5)
-	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
-	if len(fields) <= exitCode-firstAfterName {
-		return false
-	}
-	code, _ := strconv.ParseUint(string(fields[exitCode-firstAfterName]), 10, 32)
-	status := unix.WaitStatus(code)
-	// Shells and the JVM catch a signal and exit with 128 plus its number.
-	const caught, lastSignal = 128, 64
-	return status.Signaled() || status.ExitStatus() > caught && status.ExitStatus() <= caught+lastSignal
 }

@@ -2,12 +2,11 @@ package topicfs
 
 import (
 	"context"
-	"fmt"
-	"os"
 	"path"
 	"slices"
 	"strings"
 
+	"missingos/fs/internal/caller"
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
@@ -60,18 +59,14 @@ func isLiteral(text string) bool {
 	return len(text) <= maxLiteralBytes && (ends(" ") || ends(":") || ends(`:"`) || ends("=") && !mayBeBase64)
 }
 
-// printsUnbuffered tells whether the caller is an unbuffered Python whose standard output is the file with this key.
-// Its print writes each argument by itself, and nothing in the first write shows that more follows.
+// printsUnbuffered tells whether the caller is known to be an unbuffered Python whose standard output is the file with
+// this key. Its print writes each argument by itself, and nothing in the first write shows that more follows.
 func printsUnbuffered(ctx context.Context, key string) bool {
-	caller, _ := dc.PrincipalOf(ctx)
-	read := func(name, separator string) []string {
-		text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/%s", caller.PID, name))
-		return strings.Split(string(text), separator)
-	}
-	if !slices.Contains(read("fdinfo/1", "\n"), fmt.Sprint("ino:\t", synth.Inode(key))) {
+	writer, _ := dc.PrincipalOf(ctx)
+	if output, known := caller.DescriptorOf(writer.PID, 1); !known || output.Inode != synth.Inode(key) {
 		return false
 	}
-	args := read("cmdline", "\x00")
+	args := caller.Arguments(writer.PID)
 	if !strings.HasPrefix(path.Base(args[0]), "python") {
 		return false
 	}
@@ -82,7 +77,7 @@ func printsUnbuffered(ctx context.Context, key string) bool {
 			return true
 		}
 	}
-	return slices.ContainsFunc(read("environ", "\x00"), func(variable string) bool {
+	return slices.ContainsFunc(caller.Environment(writer.PID), func(variable string) bool {
 		value, found := strings.CutPrefix(variable, "PYTHONUNBUFFERED=")
 		return found && value != ""
 	})

@@ -1,14 +1,11 @@
 package valuefile
 
 import (
-	"bytes"
 	"context"
-	"os"
-	"strconv"
-	"time"
 
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/internal/caller"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 )
@@ -21,8 +18,6 @@ const (
 	modeFlags = unix.O_ACCMODE | unix.O_APPEND
 
 	maxDescriptors = 256 // of one process, after which the search is stopped
-	// procTimeout guards against a kernel whose /proc waits for the process that waits for this answer.
-	procTimeout = 100 * time.Millisecond
 )
 
 func callerOf(ctx context.Context) uint32 {
@@ -30,18 +25,10 @@ func callerOf(ctx context.Context) uint32 {
 	return p.PID
 }
 
-func procDir(thread uint32) string { return "/proc/" + strconv.FormatUint(uint64(thread), 10) }
-
-// heldBy reports whether a thread has the file open in the same way as h.
+// heldBy reports whether a thread is known to have the file open in the same way as h.
 func (h *Handle) heldBy(thread uint32) bool {
-	answer := make(chan bool, 1)
-	go func() { answer <- findDescriptor(thread, synth.Inode(h.key), h.mode()) }()
-	select {
-	case found := <-answer:
-		return found
-	case <-time.After(procTimeout):
-		return false
-	}
+	find := func(context.Context) bool { return findDescriptor(thread, synth.Inode(h.key), h.mode()) }
+	return caller.Search(caller.DescriptorTimeout, find) == caller.Yes
 }
 
 func findDescriptor(thread uint32, inode uint64, mode uint32) bool {
@@ -56,18 +43,8 @@ func findDescriptor(thread uint32, inode uint64, mode uint32) bool {
 	})
 }
 
-func sameProcess(thread, other uint32) bool {
-	return unix.Access(procDir(thread)+"/task/"+strconv.FormatUint(uint64(other), 10), unix.F_OK) == nil
-}
+func sameProcess(thread, other uint32) bool { return caller.SameProcess(thread, other) == caller.Yes }
 
 func singleThreaded(thread uint32) bool {
-	status, _ := os.ReadFile(procDir(thread) + "/status")
-	return field(status, "Threads") == "1"
-}
-
-// field returns the value of a "name:" line that is not the first of a file of /proc.
-func field(text []byte, name string) string {
-	_, rest, _ := bytes.Cut(text, []byte("\n"+name+":"))
-	line, _, _ := bytes.Cut(rest, []byte("\n"))
-	return string(bytes.TrimSpace(line))
+	return caller.StatusOf(thread).SingleThreaded() == caller.Yes
 }

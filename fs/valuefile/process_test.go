@@ -2,7 +2,6 @@ package valuefile
 
 import (
 	"os"
-	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -26,13 +25,4 @@ func TestDescriptorsAreToldApartByMode(t *testing.T) {
 		}
 		f.Close()
 	}
-}
-
-func FuzzProcFiles(f *testing.F) {
-	f.Add("Name:\tThreads: 1\nThreads:\t12")
-	f.Fuzz(func(t *testing.T, text string) {
-		if got := field([]byte(text), "Threads"); strings.Contains(got, "\n") || !strings.Contains(text, got) {
-			t.Errorf("field(%q) = %q, which is not part of a line", text, got)
-		}
-	})
 }

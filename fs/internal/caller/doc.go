@@ -1,5 +1,16 @@
-// Package caller tells what /proc shows of the processes that use the mount.
+// Package caller tells what /proc shows of the processes that use the mount. No other package in fs reads /proc/PID.
 //
-// The answer to a question can be "unknown": the process has ended, is in another pid namespace, or may not be
-// inspected. A result named known is false then, and the code that asks says what it does in that case.
+// FUSE names a caller by its thread id, which is 0 for a thread of another pid namespace. Any answer can be "unknown",
+// also because the thread has ended or may not be inspected. That is [Unknown] for a question of yes or no, and
+// otherwise a false result named known, or the zero value where the function says so. The code that asks decides what
+// to do then. This package makes no guesses, remembers no answers and has no locks.
+//
+// A caller holds locks of the kernel while it waits for the daemon, so a read of /proc can deadlock:
+//
+//   - status and comm take none of those locks.
+//   - stat and the links in fd wait for an execve(2), which may wait for a flush. So does syscall before Linux 5.7.
+//   - maps, cmdline and environ wait for a lock that a page fault may hold.
+//   - The fdinfo of an epoll instance waits for its POLL, and stat(2) of fd/N sends a request to the file's mount.
+//
+// Such a read cannot be cancelled. It is either avoided, or left behind in a goroutine after a timeout (timeouts.go).
 package caller

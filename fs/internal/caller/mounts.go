@@ -17,6 +17,27 @@ func Mounts(thread uint32) (table []*Mount, known bool) {
 	return parseMounts(text), err == nil
 }
 
+// OwnMounts lists the mounts that the daemon sees.
+func OwnMounts() ([]*Mount, error) {
+	text, err := os.ReadFile("/proc/self/mountinfo")
+	return parseMounts(text), err
+}
+
+// OtherMounts lists the mounts of the other mount namespaces, as far as they are known.
+func OtherMounts() (all []*Mount) {
+	own, _ := os.Readlink("/proc/self/ns/mnt")
+	seen := map[string]bool{own: true}
+	for _, process := range Processes() {
+		namespace, _ := os.Readlink(path(process, "ns/mnt"))
+		if !seen[namespace] {
+			seen[namespace] = true
+			table, _ := Mounts(process) // it may have ended
+			all = append(all, table...)
+		}
+	}
+	return all
+}
+
 // parseMounts gives the library one line at a time, since it refuses a whole table for one line that is malformed or
 // too long. What makes a line that long is its last field, such as the layers of an overlay, so that is cut off.
 func parseMounts(text []byte) (table []*Mount) {

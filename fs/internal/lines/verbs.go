@@ -2,13 +2,11 @@ package lines
 
 import (
 	"context"
-	"fmt"
-	"os"
-	"path"
 	"slices"
 	"strings"
 	"unicode/utf8"
 
+	"missingos/fs/internal/caller"
 	"missingos/srv/dc"
 	"missingos/srv/dc/strict"
 )
@@ -62,8 +60,8 @@ func (vs Verbs) Judge(ctx context.Context, line string, cut bool) (Verdict, erro
 // close(2), and the last close of a process that the daemon cannot see is not recognised.
 func IgnoresClose(ctx context.Context) bool {
 	writer, _ := dc.PrincipalOf(ctx)
-	program, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", writer.PID))
-	return err != nil || slices.Contains([]string{"sh", "bash", "dash", "busybox", "zsh", "ksh"}, path.Base(program))
+	program, known := caller.Program(writer.PID)
+	return !known || slices.Contains([]string{"sh", "bash", "dash", "busybox", "zsh", "ksh"}, program)
 }
 
 // Begins implements [Grammar].

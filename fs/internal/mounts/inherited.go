@@ -6,14 +6,16 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/fs/internal/caller"
 )
 
 // Inherited lists the descriptors of files in any tree that this process has from its parent, except 0 to 2.
 func Inherited() (fds []int) {
-	table, _ := readTable("/proc/self")
+	table, _ := caller.OwnMounts()
 	trees := map[string]bool{}
-	for _, e := range table {
-		trees[e.ID] = e.Ours()
+	for _, m := range table {
+		trees[strconv.Itoa(m.ID)] = entryOf(m).Ours()
 	}
 	entries, _ := os.ReadDir("/proc/self/fdinfo")
 	for _, e := range entries {

@@ -1,15 +1,7 @@
-// Package host has the two ways in which datafs reaches the kernel other than by FUSE. Package sim replaces them.
+// Package host has the way in which datafs calls its own mount. Package sim replaces it.
 package host
 
-import (
-	"github.com/prometheus/procfs"
+import "missingos/fs/internal/selfcall"
 
-	"missingos/fs/internal/selfcall"
-)
-
-var (
-	// Open opens a file of the daemon's own mount.
-	Open = selfcall.Call.Open
-	// Processes lists the processes whose mappings count.
-	Processes = procfs.AllProcs
-)
+// Open opens a file of the daemon's own mount.
+var Open = selfcall.Call.Open

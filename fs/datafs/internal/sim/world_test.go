@@ -14,18 +14,18 @@ import (
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
-	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 
 	"missingos/fs/datafs/internal/host"
+	"missingos/fs/internal/caller"
 	"missingos/fs/internal/selfcall"
 	"missingos/srv/data/datatest"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
-// A world is the cluster of one run. There is one at a time, since it replaces the variables of package host.
+// A world is the cluster of one run. There is one at a time, since it replaces host.Open and /proc.
 type world struct {
 	t           *testing.T
 	plan        plan
@@ -56,9 +56,8 @@ func newWorld(t *testing.T, p plan, d *dice) *world {
 		firstFault: make(chan struct{}), electing: make(chan struct{}, 1),
 	}
 	w.noteFault = sync.OnceFunc(func() { close(w.firstFault) })
-	proc, err := procfs.NewFS(w.dir)
-	w.must(err)
-	host.Open, host.Processes = w.openInMount, proc.AllProcs
+	host.Open = w.openInMount
+	caller.Fake(w.dir) // not restored, since the daemons may still be asking
 	over := func(from, _ dc.NodeID, cc grpc.ClientConnInterface) grpc.ClientConnInterface {
 		return line{cc, w, from}
 	}
@@ -100,9 +99,10 @@ func (w *world) openInMount(call selfcall.Call) (fd int, _ error) {
 }
 
 // showMapping writes a process's file "maps". Without perms, the mapping has ended. The mounts have no devices, so a
-// mapping counts for all of them.
-func (w *world) showMapping(pid uint32, ino file.Ino, perms string) {
-	dir := filepath.Join(w.dir, fmt.Sprint(pid))
+// mapping counts for all of them. The thread is not the first of its process and has no directory, so the daemon
+// finds the mapping among those of all processes, while all that it asks about the thread itself is unknown.
+func (w *world) showMapping(thread uint32, ino file.Ino, perms string) {
+	dir := filepath.Join(w.dir, fmt.Sprint(thread+firstPID))
 	w.must(os.MkdirAll(dir, 0o755))
 	text, _ := os.ReadFile(filepath.Join(dir, "maps")) // the process may be new
 	tail := fmt.Sprintf(" 00000000 00:01 %d /dc/data/%s\n", ino, w.names[ino])
