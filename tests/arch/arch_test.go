@@ -5,6 +5,7 @@ package arch
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"go/ast"
 	"go/parser"
 	"go/token"
@@ -73,7 +74,7 @@ var libraries = []struct {
 	{"github.com/hashicorp/raft", []string{"consensus", "tests"}, "agreement is consensus' alone: other rooms see commands and leaders"},
 	{"github.com/dgraph-io/badger", []string{"storage", "tests"}, "the disk is storage's alone"},
 	{"google.golang.org/grpc", []string{"srv", "consensus/transport", "ctl", "tests"}, "transport lives in srv and consensus/transport"},
-	{"github.com/prometheus/procfs", []string{"srv", "fs/datafs", "tests"}, "it parses /proc, and has no metrics"},
+	{"github.com/prometheus/procfs", []string{"srv", "tests"}, "fs asks fs/internal/caller, which dc-shim links too"},
 	{"github.com/prometheus", []string{"srv", "tests"}, "metrics are gathered by the node and its trees"},
 	{
 		"os/exec",
@@ -105,17 +106,25 @@ var forbidden = []struct{ room, target, why string }{
 func TestLibrariesStayInTheirRooms(t *testing.T) {
 	for _, p := range packages(t) {
 		for _, imp := range p.Imports {
-			for _, lib := range libraries {
-				if imp != lib.prefix && !strings.HasPrefix(imp, lib.prefix+"/") {
-					continue
-				}
-				if !inAny(p.ImportPath, lib.rooms...) {
-					t.Errorf("%s imports %s, which only %v may: %s", p.ImportPath, imp, lib.rooms, lib.why)
-				}
-				break
+			if problem := misplacedLibrary(p.ImportPath, imp); problem != "" {
+				t.Error(problem)
 			}
 		}
 	}
+}
+
+// misplacedLibrary says why a package may not have an import, or returns "".
+func misplacedLibrary(importer, imp string) string {
+	for _, lib := range libraries {
+		if imp != lib.prefix && !strings.HasPrefix(imp, lib.prefix+"/") {
+			continue
+		}
+		if !inAny(importer, lib.rooms...) {
+			return fmt.Sprintf("%s imports %s, which only %v may: %s", importer, imp, lib.rooms, lib.why)
+		}
+		break
+	}
+	return ""
 }
 
 func TestRoomsImportOnlyDownwards(t *testing.T) {
