@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/scheduler/driver/internal/mounttable"
 	"missingos/scheduler/driver/shim"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
@@ -39,31 +40,26 @@ type hierarchies struct {
 // detect reads the mounts. Nothing is changed.
 func detect() hierarchies {
 	h := hierarchies{v1: map[string]string{}}
-	mounts, err := os.ReadFile("/proc/self/mountinfo")
+	mounts, err := mounttable.Read()
 	if err != nil {
 		return h
 	}
 	own := ownGroups()
-	for line := range strings.Lines(string(mounts)) {
-		before, after, ok := strings.Cut(line, " - ")
-		left, right := strings.Fields(before), strings.Fields(after)
-		if !ok || len(left) < 5 || len(right) < 3 {
-			continue
-		}
-		switch right[0] {
+	for _, m := range mounts {
+		switch m.FSType {
 		case "cgroup2":
-			if h.v2 == "" && shows(left[4], unix.CGROUP2_SUPER_MAGIC) {
-				h.v2 = left[4]
+			if h.v2 == "" && shows(m.Mountpoint, unix.CGROUP2_SUPER_MAGIC) {
+				h.v2 = m.Mountpoint
 			}
 		case "cgroup":
-			if !shows(left[4], unix.CGROUP_SUPER_MAGIC) {
+			if !shows(m.Mountpoint, unix.CGROUP_SUPER_MAGIC) {
 				continue
 			}
-			for c := range strings.SplitSeq(right[2], ",") {
+			for c := range strings.SplitSeq(m.VFSOptions, ",") {
 				if slices.Contains(shownControllers, c) && h.v1[c] == "" {
-					h.v1[c] = filepath.Join(left[4], own[c])
+					h.v1[c] = filepath.Join(m.Mountpoint, own[c])
 					if !slices.Contains(controllers, c) && unix.Access(h.v1[c], unix.F_OK) != nil {
-						h.v1[c] = left[4] // a container has only its own group mounted
+						h.v1[c] = m.Mountpoint // a container has only its own group mounted
 					}
 				}
 			}

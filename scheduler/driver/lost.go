@@ -1,7 +1,6 @@
 package driver
 
 import (
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -10,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/scheduler/driver/internal/mounttable"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc/work"
 )
@@ -124,12 +124,10 @@ func (p *Process) noteLeaseLocked(o shim.Order) {
 // holdsDeadMount tells whether a task without a sandbox has a descriptor, a mapping or its working directory on the
 // mount of an earlier daemon.
 func (p *Process) holdsDeadMount() bool {
-	mounts, _ := os.ReadFile("/proc/self/mountinfo")
+	mounts, _ := mounttable.Read()
 	attached := map[uint64]bool{}
-	for line := range strings.Lines(string(mounts)) {
-		word, _, _ := strings.Cut(line, " ")
-		id, _ := strconv.ParseUint(word, 10, 64)
-		attached[id] = true
+	for _, m := range mounts {
+		attached[uint64(m.ID)] = true
 	}
 	for _, pid := range p.pids() {
 		dir := "/proc/" + strconv.Itoa(pid)

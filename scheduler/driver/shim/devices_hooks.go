@@ -12,6 +12,8 @@ import (
 
 	specs "github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
+
+	"missingos/scheduler/driver/internal/mounttable"
 )
 
 // This file runs the hooks of a task without an image. They are the host's root, which is safe because they get nothing
@@ -61,11 +63,11 @@ func readOnly() *unix.MountAttr { return &unix.MountAttr{Attr_set: unix.MOUNT_AT
 
 // mountsBelow lists the mount points in a directory that lie in no other of them.
 func mountsBelow(dir string) (outermost []string, _ error) {
-	table, err := os.ReadFile("/proc/self/mountinfo")
+	table, err := mounttable.Read()
 	var points []string
-	for line := range strings.Lines(string(table)) {
-		if point := mountPointOf(line); point != dir && within(point, dir) {
-			points = append(points, point)
+	for _, m := range table {
+		if m.Mountpoint != dir && within(m.Mountpoint, dir) {
+			points = append(points, m.Mountpoint)
 		}
 	}
 	for _, point := range slices.Sorted(slices.Values(points)) {
@@ -139,9 +141,4 @@ func runHook(h specs.Hook) error {
 		return fmt.Errorf("%v: %s", end, strings.Join(strings.Fields(string(text[max(0, len(text)-maxHookOutput):])), " "))
 	}
 	return err
-}
-
-// mountPointOf reads a line of /proc/self/mountinfo.
-func mountPointOf(line string) string {
-	return strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace(strings.Split(line, " ")[4])
 }

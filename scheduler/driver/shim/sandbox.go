@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/scheduler/driver/internal/mounttable"
 )
 
 // The new root is built on a tmpfs over /tmp, which is never taken from the host. The task's directory stays in reach as the working directory.
@@ -183,13 +185,10 @@ func (b *builder) hide(s *shim) {
 }
 
 func hideTrees() error {
-	table, err := os.ReadFile("/proc/self/mountinfo")
-	for line := range strings.Lines(string(table)) {
-		if !strings.Contains(line, " - fuse.dc ") {
-			continue
-		}
-		path := mountPointOf(line)
-		if !strings.HasPrefix(path, root+"/") {
+	table, err := mounttable.Read()
+	for _, m := range table {
+		path := m.Mountpoint
+		if m.FSType != "fuse.dc" || !strings.HasPrefix(path, root+"/") {
 			continue
 		}
 		if err := unix.Unmount(path, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); err != nil && err != unix.ENOENT && err != unix.EINVAL { // else nothing reaches it
