@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"missingos/fs/datafs/internal/service"
 	"missingos/srv/dc/file"
 )
 
@@ -56,13 +57,13 @@ func (f *FS) listAhead(ctx context.Context, dir file.Ino, name string) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, aheadFor)
 	defer cancel()
-	page, err := f.cfg.Service.List(ctx, dir, began.after, dirPage)
-	if err != nil || len(page) < dirPage { // the look-up finds out by itself what is wrong
+	page, err := f.cfg.Service.List(ctx, dir, began.after, service.DirPage)
+	if err != nil || len(page) < service.DirPage { // the look-up finds out by itself what is wrong
 		return
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if s.dir == dir && s.since.Equal(began.since) {
-		s.after, s.done = page[dirPage-1].Name, false
+		s.after, s.done = page[service.DirPage-1].Name, false
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/fuseattr"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -17,15 +18,15 @@ func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrO
 	ino, keeps := file.Ino(in.NodeId), f.keeps.Load()
 	if f.pages.is(in.Pid) {
 		a, st := f.statDropped(cancel, &in.InHeader, ino)
-		f.fillAttr(&out.Attr, &a)
+		fuseattr.Fill(f.door.Guest(), &out.Attr, &a)
 		return st
 	}
 	if keeps {
 		f.kernel.Heard(&in.InHeader)
 		f.checkAbsent(cancel, &in.InHeader)
 		f.kernel.Enter(ino)
-	} else if a, known := f.recent.take(in.Pid, ino); known && in.Opcode != opLookup && f.open(ino) == nil {
-		f.fillAttr(&out.Attr, &a)
+	} else if a, known := f.req.Take(in.Pid, ino); known && in.Opcode != opLookup && f.open(ino) == nil {
+		fuseattr.Fill(f.door.Guest(), &out.Attr, &a)
 		return fuse.OK
 	}
 	a, st := f.stat(cancel, in)
@@ -37,16 +38,16 @@ func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrO
 	if keeps && a.IsDir() {
 		a.Mtime = f.kernel.CheckListing(a)
 	}
-	f.fillAttr(&out.Attr, &a)
+	fuseattr.Fill(f.door.Guest(), &out.Attr, &a)
 	switch {
 	case keeps && (in.Opcode == opGetAttr || in.Opcode == opLookup): // otherwise the answer does not go to the kernel
 		still := f.stillAt(a)
 		cacheable := func(ino file.Ino) bool { return in.Opcode != opLookup && still(ino) }
 		out.SetTimeout(f.kernel.PromiseAttr(in.Pid, a, cacheable))
 	case in.Opcode == opLookup:
-		f.recent.put(in.Pid, a)
+		f.req.Put(in.Pid, a)
 	default:
-		f.recent.answered(in.Pid, a)
+		f.req.Answered(in.Pid, a)
 	}
 	return fuse.OK
 }
@@ -73,7 +74,7 @@ func (f *FS) stat(cancel <-chan struct{}, in *fuse.GetAttrIn) (file.Attr, fuse.S
 	if h := f.handle(in.Fh()); h != nil {
 		return f.statOpen(cancel, in, h)
 	}
-	ctx, stop := f.context(cancel, &in.InHeader, f.patience())
+	ctx, stop := f.req.Context(cancel, &in.InHeader, f.req.Timeout())
 	defer stop()
 	a, err := f.cfg.Service.Stat(ctx, ino, 0)
 	if ino == file.Root && dc.KindOf(err) == dc.Denied {
@@ -85,12 +86,12 @@ func (f *FS) stat(cancel <-chan struct{}, in *fuse.GetAttrIn) (file.Attr, fuse.S
 	if err == nil {
 		err = f.beforeAttributes(ctx, n)
 	}
-	return a, f.status(ctx, err)
+	return a, f.req.Status(ctx, err)
 }
 
 // statOpen is all that is heard of a read from the kernel's cache.
 func (f *FS) statOpen(cancel <-chan struct{}, in *fuse.GetAttrIn, h *handle) (a file.Attr, _ fuse.Status) {
-	ctx, stop, err := f.through(h.by, cancel, &in.InHeader, f.patience())
+	ctx, stop, err := f.req.Through(h.by, cancel, &in.InHeader, f.req.Timeout())
 	defer stop()
 	if err == nil {
 		_, err = h.guard(ctx)
@@ -104,32 +105,32 @@ func (f *FS) statOpen(cancel <-chan struct{}, in *fuse.GetAttrIn, h *handle) (a 
 	if err == nil {
 		err = h.beforeRead(ctx, in.Pid)
 	}
-	return a, f.status(ctx, err)
+	return a, f.req.Status(ctx, err)
 }
 
 // SetAttr implements fuse.RawFileSystem. What was written before is published before, so that it cannot undo a new size or time.
 func (f *FS) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
-	set := chownInImage(f.door.Guest(), setAttrOf(in))
+	set := fuseattr.Change(f.door.Guest(), in)
 	if fh, ok := in.GetFh(); ok {
 		switch h, st := f.opened(&in.InHeader, in.NodeId, fh); {
 		case h != nil:
-			ctx, stop, err := f.beginOn(h.by, cancel, &in.InHeader)
+			ctx, stop, err := f.req.BeginOn(h.by, cancel, &in.InHeader)
 			defer stop()
 			if err == nil {
 				ctx, err = h.guard(dc.WithFence(ctx, h.condition()))
 			}
 			if err != nil {
-				return f.status(ctx, err)
+				return f.req.Status(ctx, err)
 			}
 			return f.setAttr(ctx, in, set, out)
 		case st != fuse.EBADF && set.Size != nil: // its fence may have gone with an earlier daemon
 			return st
 		}
 	}
-	ctx, stop, err := f.begin(cancel, &in.InHeader)
+	ctx, stop, err := f.req.Begin(cancel, &in.InHeader)
 	defer stop()
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	return f.setAttr(ctx, in, set, out)
 }
@@ -141,7 +142,7 @@ func (f *FS) setAttr(ctx context.Context, in *fuse.SetAttrIn, set file.SetAttr, 
 	n := f.open(ino)
 	if n != nil && set.Size != nil {
 		if err := n.busyHere(ctx, f, file.ClaimWrite); err != nil {
-			return f.status(ctx, err)
+			return f.req.Status(ctx, err)
 		}
 		n.beforeTruncate(ctx, f)
 	}
@@ -150,7 +151,7 @@ func (f *FS) setAttr(ctx context.Context, in *fuse.SetAttrIn, set file.SetAttr, 
 		next = n
 	}
 	if err := f.keepOrder(ctx, next); err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	if same, ok := f.justSo(ctx, ino, set); ok {
 		a = same
@@ -167,7 +168,7 @@ func (f *FS) setAttr(ctx context.Context, in *fuse.SetAttrIn, set file.SetAttr, 
 		}
 	}
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	if set.Size != nil && *set.Size == 0 {
 		f.losses.forget(ino)
@@ -178,7 +179,7 @@ func (f *FS) setAttr(ctx context.Context, in *fuse.SetAttrIn, set file.SetAttr, 
 		a = f.changed(ctx, a)
 	}
 	*out = fuse.AttrOut{}
-	f.fillAttr(&out.Attr, &a)
+	fuseattr.Fill(f.door.Guest(), &out.Attr, &a)
 	return fuse.OK
 }
 
@@ -196,76 +197,41 @@ func (f *FS) justSo(ctx context.Context, ino file.Ino, set file.SetAttr) (file.A
 	is := func(want *uint32, has uint32) bool { return want == nil || *want == has }
 	age := time.Since(timeOf(a.Ctime))
 	return a, left > 0 && age >= 0 && age < ctimeTick && (who.UID == 0 || who.UID == a.UID) &&
-		!f.restricted(who) &&
+		!f.rights.Restricted(who) &&
 		a.Mode&(unix.S_ISUID|unix.S_ISGID) == 0 && !a.ACL && !a.Xattrs && is(set.UID, a.UID) && is(set.GID, a.GID) && is(set.Mode, a.Mode&0o7777)
-}
-
-func setAttrOf(in *fuse.SetAttrIn) file.SetAttr {
-	var set file.SetAttr
-	if m, ok := in.GetMode(); ok {
-		set.Mode = &m
-	}
-	if u, ok := in.GetUID(); ok {
-		set.UID = &u
-	}
-	if g, ok := in.GetGID(); ok {
-		set.GID = &g
-	}
-	if s, ok := in.GetSize(); ok {
-		size := int64(s)
-		set.Size = &size
-		_, set.Open = in.GetFh()
-	}
-	now := time.Now().UnixNano()
-	given := false
-	when := func(valid, isNow uint32, sec uint64, nsec uint32) *int64 {
-		switch {
-		case in.Valid&valid == 0:
-			return nil
-		case in.Valid&isNow != 0:
-			return &now
-		}
-		given = true
-		t := joinTime(sec, nsec)
-		return &t
-	}
-	set.Atime = when(fuse.FATTR_ATIME, fuse.FATTR_ATIME_NOW, in.Atime, in.Atimensec)
-	set.Mtime = when(fuse.FATTR_MTIME, fuse.FATTR_MTIME_NOW, in.Mtime, in.Mtimensec)
-	set.Now = !given
-	return set
 }
 
 // Access implements fuse.RawFileSystem.
 func (f *FS) Access(cancel <-chan struct{}, in *fuse.AccessIn) fuse.Status {
-	ctx, stop, err := f.begin(cancel, &in.InHeader)
+	ctx, stop, err := f.req.Begin(cancel, &in.InHeader)
 	defer stop()
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	_, err = f.cfg.Service.Stat(ctx, file.Ino(in.NodeId), in.Mask)
-	return f.status(ctx, err)
+	return f.req.Status(ctx, err)
 }
 
 // StatFs implements fuse.RawFileSystem.
 func (f *FS) StatFs(cancel <-chan struct{}, h *fuse.InHeader, out *fuse.StatfsOut) fuse.Status {
-	ctx, stop, refused := f.begin(cancel, h)
+	ctx, stop, refused := f.req.Begin(cancel, h)
 	defer stop()
 	var sp file.Space
 	var err error
 	// A caller without a login gets no error, which would make df fail. A worker then has nothing to tell.
 	if refused != nil {
-		ctx = f.asNode(ctx)
+		ctx = f.node.AsDaemon(ctx)
 	}
 	if refused == nil || !f.cfg.Worker {
 		sp, err = f.cfg.Service.Space(ctx)
 	}
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	const inodesLeft = 1 << 40 // inode numbers do not run out; their rows take room of the same disks
 	*out = fuse.StatfsOut{
-		Blocks: uint64(sp.Total) / blockBytes, Bfree: uint64(sp.Free) / blockBytes, Bavail: uint64(sp.Free) / blockBytes,
-		Files: uint64(sp.Inodes) + inodesLeft, Ffree: inodesLeft, Bsize: blockBytes, Frsize: blockBytes, NameLen: nameMax,
+		Blocks: uint64(sp.Total) / fuseattr.BlockBytes, Bfree: uint64(sp.Free) / fuseattr.BlockBytes, Bavail: uint64(sp.Free) / fuseattr.BlockBytes,
+		Files: uint64(sp.Inodes) + inodesLeft, Ffree: inodesLeft, Bsize: fuseattr.BlockBytes, Frsize: fuseattr.BlockBytes, NameLen: nameMax,
 	}
 	if refused == nil {
 		f.showQuotas(ctx, file.Ino(h.NodeId), out)

@@ -8,7 +8,6 @@ import (
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
-	"missingos/srv/dc/policy"
 )
 
 // A diskCache keeps parts of other nodes' blocks on this node's disk. blockcache.Cache is one.
@@ -17,11 +16,6 @@ type diskCache interface {
 	Read(id file.BlockID, off int64, dst []byte) (int, error)
 	Put(id file.BlockID, off int64, data []byte, last bool)
 	Status() file.CacheStatus
-}
-
-// A readPermitter judges reads as a store does for a worker. client.Data is one.
-type readPermitter interface {
-	PermitRead(ctx context.Context, a file.Access, rules *policy.Rules) error
 }
 
 // maxChunkReaders is how many readers a chunk remembers.
@@ -46,14 +40,6 @@ func (c *blockCache) sourceOf(ctx context.Context, ino file.Ino, a *file.Attr) s
 		}
 	}
 	return src
-}
-
-// permitCached must come before a worker serves bytes that no store has checked for this reader.
-func (s *shared) permitCached(ctx context.Context, ino file.Ino) error {
-	if s.readPermits == nil || s.cfg.Auth == nil {
-		return nil // the daemon has both
-	}
-	return s.readPermits.PermitRead(ctx, file.Access{Ino: ino, Snapshot: file.SnapshotOf(ctx)}, s.cfg.Auth.Rules())
 }
 
 // admit checks a worker's reader for a chunk that was fetched for another, or before the file's mode changed.

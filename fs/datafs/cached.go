@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/datafs/internal/kernelcache"
+	"missingos/fs/datafs/internal/request"
 	"missingos/fs/internal/mounts"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -25,10 +26,10 @@ func (h *handle) isCached() bool { return h.number&cachedBit != 0 }
 
 // mayCache tells whether an open gives a cached handle. That is safe whoever writes to the file, but each write by
 // somebody else then drops all pages.
-func (f *FS) mayCache(by *opener, flags uint32, a file.Attr) bool {
+func (f *FS) mayCache(by *request.Opener, flags uint32, a file.Attr) bool {
 	writes, large := flags&unix.O_ACCMODE != unix.O_RDONLY, a.Size >= kernelcache.KeptPagesFrom
 	switch who, _ := by.Allowed(); {
-	case flags&(fmodeExec|unix.O_APPEND|unix.O_DIRECT) != 0:
+	case flags&(request.OpenExec|unix.O_APPEND|unix.O_DIRECT) != 0:
 		return false
 	case !f.guest && f.checkedAtEachRead(who): // splice(2) would outlive a logout; a task ends with its user's rights
 		return false
@@ -163,5 +164,5 @@ func (h *handle) readsUnchecked() bool {
 
 // checkedAtEachRead tells whether who must not read from the kernel's cache without the daemon hearing of it.
 func (s *shared) checkedAtEachRead(who dc.Principal) bool {
-	return s.restricted(who) || who.Via != nil && who.Via.Login != 0
+	return s.rights.Restricted(who) || who.Via != nil && who.Via.Login != 0
 }

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/request"
 	"missingos/fs/datafs/internal/writes"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -46,7 +47,7 @@ type inodeClaims struct {
 	unclaimed atomic.Int32  // for how many looks in a row those pages have lacked their claim
 	cutOff    atomic.Bool   // they are dropped for that, and each read asks the leader
 
-	pagedBy atomic.Pointer[opener] // for whom the kernel has read pages last
+	pagedBy atomic.Pointer[request.Opener] // for whom the kernel has read pages last
 
 	// Under inode.mu.
 	users map[*handle]bool // handles that write or execute, and whether their claims have been granted
@@ -69,7 +70,7 @@ func (n *inode) claimed() (modes file.Claim, buffer uint64, ok bool) {
 // claimsFor gives the claims that an open with flags needs for as long as its handle lasts.
 func (f *FS) claimsFor(flags uint32) file.Claim {
 	switch {
-	case flags&fmodeExec != 0:
+	case flags&request.OpenExec != 0:
 		return file.ClaimExec
 	case flags&unix.O_ACCMODE == unix.O_RDONLY:
 		return 0
@@ -182,7 +183,7 @@ func pollUntil(ctx context.Context, within time.Duration, done func() bool) bool
 }
 
 // claimPages is called before the kernel is given pages of the file. If the claim cannot be had now, reclaim gets it.
-func (n *inode) claimPages(ctx context.Context, by *opener) {
+func (n *inode) claimPages(ctx context.Context, by *request.Opener) {
 	n.pagedBy.Store(by)
 	if n.paging.Load() {
 		return

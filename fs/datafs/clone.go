@@ -17,39 +17,39 @@ func (f *FS) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (ui
 	if from == nil || to == nil {
 		return 0, cmp.Or(fromStatus, toStatus)
 	}
-	ctx, stop, err := f.beginOn(to.by, cancel, &in.InHeader)
+	ctx, stop, err := f.req.BeginOn(to.by, cancel, &in.InHeader)
 	defer stop()
 	if err != nil {
-		return 0, f.status(ctx, err)
+		return 0, f.req.Status(ctx, err)
 	}
-	reader, stop, err := f.beginOn(from.by, cancel, &in.InHeader)
+	reader, stop, err := f.req.BeginOn(from.by, cancel, &in.InHeader)
 	defer stop()
 	if err == nil {
 		_, err = from.guard(reader)
 	}
 	if err != nil {
-		return 0, f.status(reader, err)
+		return 0, f.req.Status(reader, err)
 	}
 	c := file.Clone{
 		From: from.inode.ino, To: to.inode.ino, FromOff: int64(in.OffIn), ToOff: int64(in.OffOut), Len: int64(min(in.Len, 1<<30)), Mtime: nowNano(),
 	}
 	if c.FromOff < 0 || c.ToOff < 0 || c.ToOff > file.MaxFileBytes-c.Len {
-		return 0, f.status(ctx, dc.Errorf(dc.TooLarge, "copy", to.inode.ino.String(), "offset %d is beyond the limit of %d for a file", in.OffOut, int64(file.MaxFileBytes)))
+		return 0, f.req.Status(ctx, dc.Errorf(dc.TooLarge, "copy", to.inode.ino.String(), "offset %d is beyond the limit of %d for a file", in.OffOut, int64(file.MaxFileBytes)))
 	}
 	if err := from.inode.flush(ctx); err != nil && dc.KindOf(err) != dc.Stale {
-		return 0, f.status(ctx, err)
+		return 0, f.req.Status(ctx, err)
 	}
 	room, err := to.inode.reserveCopy(ctx, &c)
 	if err != nil {
-		return 0, f.status(ctx, err)
+		return 0, f.req.Status(ctx, err)
 	}
 	defer room.release()
 	if err := to.beforeChange(ctx, &in.InHeader); err != nil {
-		return 0, f.status(ctx, err)
+		return 0, f.req.Status(ctx, err)
 	}
 	ctx, err = to.guard(ctx)
 	if err != nil {
-		return 0, f.status(ctx, err)
+		return 0, f.req.Status(ctx, err)
 	}
 	n, err := to.inode.clone(dc.WithFence(ctx, to.condition()), c)
 	switch {
@@ -62,7 +62,7 @@ func (f *FS) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (ui
 	if to.inode.afterChange(ctx, to.pages); err == nil && to.sync {
 		err = to.fsync(ctx, cancel, &in.InHeader)
 	}
-	return uint32(n), f.status(ctx, err)
+	return uint32(n), f.req.Status(ctx, err)
 }
 
 // clone publishes what was written to n, and then has as much of c done as can be done with blocks.

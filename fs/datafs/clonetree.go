@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"missingos/fs/datafs/internal/service"
 	"missingos/fs/internal/caller"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
@@ -14,21 +15,13 @@ import (
 	"missingos/srv/dc/pathname"
 )
 
-// A TreeCloner copies trees without copying their blocks. client.Data is one.
-type TreeCloner interface {
-	CloneTree(ctx context.Context, c file.TreeClone) error
-}
-
-// usualPath is where tasks have this filesystem, wherever their node has mounted it.
-const usualPath = "/dc/data"
-
 // cloneTree runs the command clone. Its ctx has no deadline.
 func (f *FS) cloneTree(ctx context.Context, dir file.Ino, args []string) error {
-	service := f.cloner
-	if service == nil {
+	cloner := f.node.TreeCloner
+	if cloner == nil {
 		return dc.Errorf(dc.Unsupported, "clone", "", "the service has no clones")
 	}
-	c, err := parseClone(dir, cmp.Or(f.cfg.Path, usualPath), args)
+	c, err := parseClone(dir, cmp.Or(f.cfg.Path, service.UsualPath), args)
 	if err != nil {
 		return err
 	}
@@ -51,7 +44,7 @@ func (f *FS) cloneTree(ctx context.Context, dir file.Ino, args []string) error {
 		room, err = f.reserveClone(ctx, dir, size)
 		return err
 	}
-	return service.CloneTree(synth.WithinGrants(ctx), c)
+	return cloner.CloneTree(synth.WithinGrants(ctx), c)
 }
 
 // parseClone reads the arguments of clone in the ctl file of dir. mounted is the path of the filesystem's root.
@@ -68,7 +61,7 @@ func parseClone(dir file.Ino, mounted string, args []string) (c file.TreeClone, 
 	if !path.IsAbs(c.Source) {
 		return c, nil
 	}
-	for _, root := range []string{mounted, usualPath} {
+	for _, root := range []string{mounted, service.UsualPath} {
 		if below, ok := pathname.Below(root, source); ok {
 			c.Base, c.Source = file.Root, below
 			return c, nil

@@ -66,7 +66,7 @@ func (f *FS) LookupControl(
 func (f *FS) caller(ctx context.Context) dc.Principal {
 	p, _ := dc.PrincipalOf(ctx)
 	if p.UID != 0 && p.Job == "" && p.Groups == nil {
-		p.Groups = f.recent.groups(p.PID, p.UID, p.GID)
+		p.Groups = f.req.Groups(p.PID, p.UID, p.GID)
 	}
 	return p
 }
@@ -139,18 +139,6 @@ func (f *FS) ctl(key string, dir file.Ino, who dc.Principal) synth.File {
 	})
 }
 
-// ctlPath returns the path below /dc of a directory's ctl file; "" if it cannot be found.
-func (f *FS) ctlPath(ctx context.Context, dir file.Ino) string {
-	name := ""
-	if dir != file.Root && f.moves != nil {
-		name = f.moves.Path(ctx, dir)
-	}
-	if dir != file.Root && name == "" {
-		return ""
-	}
-	return path.Join("data", name, ".dc/ctl")
-}
-
 func (f *FS) removeTree(ctx context.Context, dir file.Ino, args []string) error {
 	name, err := oneName(args)
 	if err != nil {
@@ -221,4 +209,13 @@ func (f *FS) listLocks(ctx context.Context) ([]byte, error) {
 		fmt.Fprintf(&b, "%s\t%s\t%s\t%s\t%d\t%s\t%d-%s\t%d\n", cmp.Or(oneColumn.Replace(l.Path), "?"), state, mode, l.Node, l.PID, call, l.Start, end, uint64(l.Ino))
 	}
 	return b.Bytes(), nil
+}
+
+// ctlPath returns the path below /dc of a directory's ctl file; "" if it cannot be found.
+func (f *FS) ctlPath(ctx context.Context, dir file.Ino) string {
+	name := f.node.PathOf(ctx, dir)
+	if name == "" {
+		return ""
+	}
+	return path.Join(name, ".dc/ctl")
 }

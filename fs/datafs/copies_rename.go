@@ -89,7 +89,7 @@ func (f *FS) raiseLayout(ctx context.Context, ino, dir file.Ino) error {
 	if _, err := f.cfg.Service.Unlink(file.WithDiscard(ctx, file.Discard{Final: true}), dir, name, false); err != nil {
 		return err
 	}
-	return f.commitDeferred(ctx)
+	return f.node.CommitDeferred(ctx)
 }
 
 func awaitSecondCopies(ctx context.Context, service Replicator, ino file.Ino, ids []file.BlockID) (err error) {

@@ -137,14 +137,14 @@ func (m *member) user() (user *handle) {
 
 // asOpener does something through h outside any request.
 func (h *handle) asOpener(do func(context.Context) error) error {
-	header := h.by.header
+	header := h.by.Header()
 	header.Unique = 0
 	if h.inode.unloaded.Load() {
 		if err := h.load(); err != nil {
 			return err
 		}
 	}
-	ctx, stop := h.view.finishing(h.by, &header)
+	ctx, stop := h.view.req.Finishing(h.by, &header)
 	defer stop()
 	return do(ctx)
 }

@@ -40,7 +40,7 @@ func (h *handle) awaitTurn(cancel <-chan struct{}, in *fuse.ReadIn) fuse.Status 
 			stop()
 			return fuse.EINTR
 		}
-		ctx, stop, err := f.through(h.by, cancel, &in.InHeader, dc.RestartHold)
+		ctx, stop, err := f.req.Through(h.by, cancel, &in.InHeader, dc.RestartHold)
 		if dc.Progress(ctx); err == nil {
 			err = m.beginTurn(ctx)
 		}
@@ -52,7 +52,7 @@ func (h *handle) awaitTurn(cancel <-chan struct{}, in *fuse.ReadIn) fuse.Status 
 			}
 			retry.Sleep(ctx, turns.LeastTurn)
 		} else if !f.restarting.Load() {
-			if st = f.status(ctx, err); err != nil {
+			if st = f.req.Status(ctx, err); err != nil {
 				m.abandonMutexes(in.Pid)
 			}
 		}

@@ -11,17 +11,10 @@ import (
 	"missingos/srv/dc/file"
 )
 
-// A diskMarker changes the marks of the images of disks (docs/design/disk-images.md). client.Data is one.
-type diskMarker interface {
-	AttachDisk(ctx context.Context, image file.Ino, was uint64, node dc.NodeID, worker bool) (file.Attr, error)
-	TrustDisk(ctx context.Context, ino file.Ino) (file.Attr, error)
-	RestoreDisk(ctx context.Context, ino file.Ino, was file.Disk) (file.Attr, error)
-}
-
 // DiskImage finds the image of a disk in dir, which the caller must be allowed to read and write. If dir is empty, it
 // creates one of size 0 whose filesystem has yet to be made. Several callers may do so at once.
 func (f Files) DiskImage(ctx context.Context, dir file.Ino) (file.Attr, error) {
-	if err := cmp.Or(f.fs.checkDisks(), f.checkMode(ctx, dir, fuse.X_OK)); err != nil {
+	if err := cmp.Or(f.fs.node.CheckDisks(), f.checkMode(ctx, dir, fuse.X_OK)); err != nil {
 		return file.Attr{}, err
 	}
 	a, err := f.fs.cfg.Service.Lookup(ctx, dir, file.DiskImage)
@@ -45,18 +38,10 @@ func (f Files) DiskImage(ctx context.Context, dir file.Ino) (file.Attr, error) {
 func (f Files) AttachDisk(
 	ctx context.Context, image file.Ino, was uint64, node dc.NodeID, worker bool,
 ) (file.Attr, error) {
-	if err := f.fs.checkDisks(); err != nil {
+	if err := f.fs.node.CheckDisks(); err != nil {
 		return file.Attr{}, err
 	}
-	return f.fs.disks.AttachDisk(ctx, image, was, node, worker)
-}
-
-// checkDisks returns dc.Unsupported while there can be no disks.
-func (s *shared) checkDisks() error {
-	if s.disks == nil {
-		return dc.Errorf(dc.Unsupported, "", "", "the service has no disks")
-	}
-	return s.cfg.Formats.Check(dc.Format014)
+	return f.fs.node.DiskMarker.AttachDisk(ctx, image, was, node, worker)
 }
 
 func (f Files) makeDiskImage(ctx context.Context, dir file.Ino) (file.Attr, error) {
@@ -65,7 +50,7 @@ func (f Files) makeDiskImage(ctx context.Context, dir file.Ino) (file.Attr, erro
 		return a, err
 	}
 	create := file.Access{Ino: dir, Name: file.DiskImage, Want: file.MayRead | file.MayWrite}
-	if err := cmp.Or(f.fs.permit(ctx, create), checkRootsTask(ctx, a, fuse.W_OK|fuse.X_OK)); err != nil {
+	if err := cmp.Or(f.fs.rights.Permit(ctx, create), checkRootsTask(ctx, a, fuse.W_OK|fuse.X_OK)); err != nil {
 		return a, err
 	}
 	a, _, err = f.fs.makeInQuota(ctx, file.Make{
@@ -85,7 +70,7 @@ func (f Files) checkDiskImage(ctx context.Context, a file.Attr) error {
 	}
 	const both = fuse.R_OK | fuse.W_OK
 	err := cmp.Or(f.checkMode(ctx, a.Ino, both), checkRootsTask(ctx, a, both),
-		f.fs.permit(ctx, file.Access{Ino: a.Ino, Want: both}))
+		f.fs.rights.Permit(ctx, file.Access{Ino: a.Ino, Want: both}))
 	if errors.Is(err, dc.Denied) {
 		return dc.Errorf(dc.Denied, "", file.DiskImage,
 			"the job must be allowed to read and write it; submit it as the file's owner, or have that allowed: %w",

@@ -17,7 +17,7 @@ func (f *FS) trustDisk(ctx context.Context, dir file.Ino, args []string) error {
 	}
 	ino, err := f.prepareMark(ctx, dir, file.DiskImage)
 	if err == nil {
-		_, err = f.disks.TrustDisk(ctx, ino)
+		_, err = f.node.DiskMarker.TrustDisk(ctx, ino)
 	}
 	return dc.Wrap(err, "trust-disk", "")
 }
@@ -41,7 +41,7 @@ func (f *FS) restoreDisk(ctx context.Context, dir file.Ino, args []string) error
 	}
 	ino, err := f.prepareMark(ctx, dir, name)
 	if err == nil {
-		_, err = f.disks.RestoreDisk(ctx, ino, was)
+		_, err = f.node.DiskMarker.RestoreDisk(ctx, ino, was)
 	}
 	return dc.Wrap(err, "restore-disk", "")
 }
@@ -52,7 +52,7 @@ func (f *FS) prepareMark(ctx context.Context, dir file.Ino, name string) (file.I
 		return 0, dc.Errorf(dc.Denied, "", "", "only an administrator may, on a full member and outside tasks")
 	}
 	change := file.Access{Ino: dir, Name: name, Want: file.MayWrite} // a login may be limited to other paths
-	if err := cmp.Or(f.checkDisks(), f.permit(ctx, change)); err != nil {
+	if err := cmp.Or(f.node.CheckDisks(), f.rights.Permit(ctx, change)); err != nil {
 		return 0, err
 	}
 	a, err := f.cfg.Service.Lookup(ctx, dir, name)
@@ -62,7 +62,7 @@ func (f *FS) prepareMark(ctx context.Context, dir file.Ino, name string) (file.I
 	if err := f.publishDirty(ctx); err != nil {
 		return 0, err
 	}
-	return a.Ino, f.commitDeferred(ctx)
+	return a.Ino, f.node.CommitDeferred(ctx)
 }
 
 // diskStatus returns the lines of a directory's .dc/stat about its image, if it has one.

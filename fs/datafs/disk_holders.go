@@ -17,11 +17,6 @@ type diskHolders interface {
 	NeededDisk(ctx context.Context, dir uint64) (*work.Volume, error)
 }
 
-// A diskSyncer is a [Service] that has nodes sync the mounted disks of a tree. client.Data is one.
-type diskSyncer interface {
-	SyncDisks(ctx context.Context, top file.Ino) error
-}
-
 // checkNotMounted returns dc.Busy for the name of an image that a task holds, unless that task has been told to stop.
 func (f *FS) checkNotMounted(ctx context.Context, dir file.Ino, name string) error {
 	holders, ok := f.cfg.Volumes.(diskHolders)
@@ -34,7 +29,7 @@ func (f *FS) checkNotMounted(ctx context.Context, dir file.Ino, name string) err
 	} else if err != nil {
 		return err
 	}
-	v, err := holders.NeededDisk(f.asNode(ctx), uint64(dir))
+	v, err := holders.NeededDisk(f.node.AsDaemon(ctx), uint64(dir))
 	if err != nil || v.GetImage() != uint64(a.Ino) {
 		return dc.Wrap(err, "ask whether a task holds the disk", name)
 	}
@@ -44,13 +39,13 @@ func (f *FS) checkNotMounted(ctx context.Context, dir file.Ino, name string) err
 // HeldDisks lists the disks that tasks hold in a tree. top may also be an image.
 func (f Files) HeldDisks(ctx context.Context, top file.Ino) (below []*work.Volume, _ error) {
 	held, err := f.fs.cfg.Volumes.HeldVolumes(ctx)
-	parents := f.fs.newAncestry()
+	parents := f.fs.node.NewAncestry()
 	for _, v := range held {
 		if v.Image == 0 {
 			continue
 		}
 		if top != file.Root {
-			if above, err := parents.path(ctx, file.Ino(v.Image)); err == nil && !slices.Contains(above, top) {
+			if above, err := parents.Path(ctx, file.Ino(v.Image)); err == nil && !slices.Contains(above, top) {
 				continue
 			}
 		}

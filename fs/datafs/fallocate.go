@@ -17,14 +17,14 @@ func (f *FS) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status
 	if h == nil {
 		return st
 	}
-	ctx, stop, err := f.beginOn(h.by, cancel, &in.InHeader)
+	ctx, stop, err := f.req.BeginOn(h.by, cancel, &in.InHeader)
 	defer stop()
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	ctx, err = h.guard(ctx)
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	ctx = dc.WithFence(ctx, h.condition())
 	off, end := int64(in.Offset), int64(in.Offset+in.Length)
@@ -40,17 +40,17 @@ func (f *FS) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status
 	if fills {
 		room, err := n.reserveRange(ctx, off, end-off)
 		if err != nil {
-			return f.status(ctx, err)
+			return f.req.Status(ctx, err)
 		}
 		defer room.release()
 	}
 	if err := h.beforeChange(ctx, &in.InHeader); err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	defer n.afterChange(ctx, h.pages)
 	if punches || in.Mode&zero != 0 {
 		if err := n.punchHole(ctx, off, end, in.Mode == zero); err != nil {
-			return f.status(ctx, err)
+			return f.req.Status(ctx, err)
 		}
 		h.pages.Twins.Zeroed(off, end)
 	}
@@ -63,7 +63,7 @@ func (f *FS) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status
 	if in.Mode&keep == 0 { // the other kernels need the size
 		n.pages.Changed(h.pages, true, true)
 	}
-	return f.status(ctx, err)
+	return f.req.Status(ctx, err)
 }
 
 // extend makes the file at least size bytes long.

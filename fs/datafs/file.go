@@ -10,15 +10,15 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/datafs/internal/dbindex"
+	"missingos/fs/datafs/internal/fuseattr"
 	"missingos/fs/datafs/internal/marks"
 	"missingos/fs/datafs/internal/pagecache"
+	"missingos/fs/datafs/internal/request"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/leaseclock"
 )
-
-const fmodeExec = 0x20 // in open flags: the kernel opens the file to execute it
 
 // A handle is an open file description.
 type handle struct {
@@ -33,7 +33,7 @@ type handle struct {
 	direct   bool                     // the kernel does not ask for fresh attributes before it reads
 	pages    *connPages               // of its connection; nil for the daemon's own use
 	opener   uint32                   // the thread that opened it
-	by       *opener                  // nil for the daemon's own use
+	by       *request.Opener          // nil for the daemon's own use
 	losses   int                      // of the inode when it was opened: with the next it is stale
 	fence    atomic.Pointer[dc.Fence] // what its writes are conditioned on
 	locker   synth.LockingThread
@@ -103,20 +103,6 @@ func (f *FS) setFence(in *fuse.InHeader, value []byte) error {
 	return err
 }
 
-// access gives the bits of access(2) that an open with flags needs.
-func access(flags uint32) uint32 {
-	if flags&fmodeExec != 0 {
-		return fuse.X_OK
-	}
-	switch flags & unix.O_ACCMODE {
-	case unix.O_RDONLY:
-		return fuse.R_OK
-	case unix.O_WRONLY:
-		return fuse.W_OK
-	}
-	return fuse.R_OK | fuse.W_OK
-}
-
 // Open implements fuse.RawFileSystem. The kernel drops what it has cached of the file unless that is known to be right.
 // Appending handles bypass its cache, since it cannot know where appended data ends up. So do those that only read,
 // and those of tasks, unless they are cached ones (cached.go).
@@ -126,18 +112,18 @@ func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fu
 		*out = fuse.OpenOut{OpenFlags: fuse.FOPEN_NOFLUSH} // it needs no handle
 		return fuse.OK
 	}
-	ctx, stop, err := f.begin(cancel, &in.InHeader)
+	ctx, stop, err := f.req.Begin(cancel, &in.InHeader)
 	defer stop()
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
-	by, c, err := f.openAs(ctx, &in.InHeader, file.Ino(in.NodeId), access(in.Flags))
+	by, c, err := f.openAs(ctx, &in.InHeader, file.Ino(in.NodeId), request.Access(in.Flags))
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	h, a := f.openHandle(by, in.Flags, &c, out), c.Attr // the inode shares c from here on
 	if err := f.claimOpen(ctx, &in.InHeader, h, out.Fh, &a); err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	if h.writable && !f.guest && h.pages.LacksVersion() { // another node has published for this open
 		h.inode.followChange(ctx)
@@ -150,15 +136,15 @@ func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fu
 }
 
 // openAs checks that the caller may open an inode with the bits of access(2) in want, and opens it at the service.
-func (f *FS) openAs(ctx context.Context, in *fuse.InHeader, ino file.Ino, want uint32) (*opener, file.Content, error) {
+func (f *FS) openAs(ctx context.Context, in *fuse.InHeader, ino file.Ino, want uint32) (*request.Opener, file.Content, error) {
 	if err := f.losses.checkCopy(ino, in.Pid); err != nil && want == fuse.R_OK {
 		return nil, file.Content{}, err
 	}
-	by, err := f.newOpener(ctx, in, file.Access{Ino: ino, Want: file.Rights(want)})
+	by, err := f.req.NewOpener(ctx, in, file.Access{Ino: ino, Want: file.Rights(want)})
 	if err != nil {
 		return nil, file.Content{}, err
 	}
-	by.opened(ino)
+	by.Opened(ino)
 	c, err := f.cfg.Service.Open(ctx, ino, want)
 	if err == nil && c.Attr.Disk.Image && want&fuse.W_OK != 0 {
 		f.cfg.Service.Closed(ino)
@@ -170,12 +156,12 @@ func (f *FS) openAs(ctx context.Context, in *fuse.InHeader, ino file.Ino, want u
 // makeOpen makes a file for an open.
 func (f *FS) makeOpen(
 	ctx context.Context, in *fuse.CreateIn, m file.Make,
-) (_ *opener, a file.Attr, existed bool, _ error) {
+) (_ *request.Opener, a file.Attr, existed bool, _ error) {
 	mode := file.Regular | in.Mode&0o7777
 	m.Dir, m.Mode, m.FullMode = file.Ino(in.NodeId), mode&^(in.Umask&0o777), &mode
-	m.Open, m.Claim, m.Image = true, f.claimsToMake(in.Flags), imageOwnerOf(f.door.Guest(), in.Owner)
-	want := file.Access{Ino: m.Dir, Name: cmp.Or(m.Name, "."), Want: file.Rights(access(in.Flags))}
-	by, err := f.newOpener(ctx, &in.InHeader, want)
+	m.Open, m.Claim, m.Image = true, f.claimsToMake(in.Flags), fuseattr.ImageOwnerOf(f.door.Guest(), in.Owner)
+	want := file.Access{Ino: m.Dir, Name: cmp.Or(m.Name, "."), Want: file.Rights(request.Access(in.Flags))}
+	by, err := f.req.NewOpener(ctx, &in.InHeader, want)
 	if err != nil {
 		return nil, a, false, err
 	}
@@ -183,7 +169,7 @@ func (f *FS) makeOpen(
 		return nil, a, false, err
 	}
 	a, existed, err = f.makeInQuota(ctx, m)
-	by.opened(a.Ino)
+	by.Opened(a.Ino)
 	return by, a, existed, err
 }
 
@@ -224,7 +210,7 @@ func (f *FS) claimsToMake(flags uint32) file.Claim {
 	return 0
 }
 
-func (f *FS) openHandle(by *opener, flags uint32, c *file.Content, out *fuse.OpenOut) *handle {
+func (f *FS) openHandle(by *request.Opener, flags uint32, c *file.Content, out *fuse.OpenOut) *handle {
 	f.mu.Lock()
 	f.last++
 	out.Fh = f.last<<1 | handleBits(flags)
@@ -241,17 +227,17 @@ func (f *FS) openHandle(by *opener, flags uint32, c *file.Content, out *fuse.Ope
 
 // bypasses tells whether the handle is opened with FOPEN_DIRECT_IO.
 func (h *handle) bypasses() bool {
-	cached := h.isCached() || h.flags&fmodeExec != 0
+	cached := h.isCached() || h.flags&request.OpenExec != 0
 	return h.appends || !cached && (h.view.guest || !h.writable && h.view.mapsDirect.Load())
 }
 
-func (f *FS) newHandle(number uint64, by *opener, flags uint32, c *file.Content, openedAt time.Duration) *handle {
+func (f *FS) newHandle(number uint64, by *request.Opener, flags uint32, c *file.Content, openedAt time.Duration) *handle {
 	h := &handle{inode: f.acquire(c), number: number, by: by, flags: flags, openedAt: openedAt}
 	h.losses = h.inode.lossesSoFar() // first: it may add a loss
 	h.lossesAdded = f.losses.added.Load()
 	writes := flags&unix.O_ACCMODE != unix.O_RDONLY
 	if f.guest || writes || f.losses.has(h.inode.ino, func(*fileLoss) bool { return true }) {
-		h.task = f.taskOf(by.header.Pid)
+		h.task = f.taskOf(by.Header().Pid)
 	}
 	h.attempt = h.task.id()
 	f.addHandle(h)
@@ -261,7 +247,7 @@ func (f *FS) newHandle(number uint64, by *opener, flags uint32, c *file.Content,
 // addHandle completes a handle from its inode, number, opener and flags, and makes it known.
 func (f *FS) addHandle(h *handle) {
 	n, mode := h.inode, h.flags&unix.O_ACCMODE
-	h.view, h.opener, h.claims = f, h.by.header.Pid, f.claimsFor(h.flags)
+	h.view, h.opener, h.claims = f, h.by.Header().Pid, f.claimsFor(h.flags)
 	h.writable, h.sync = mode != unix.O_RDONLY, h.flags&unix.O_DSYNC != 0
 	h.appends = h.writable && h.flags&unix.O_APPEND != 0
 	h.direct = h.flags&unix.O_DIRECT != 0 || h.bypasses()
@@ -276,23 +262,23 @@ func (f *FS) addHandle(h *handle) {
 	f.mu.Lock()
 	f.handles[h.number] = h
 	f.mu.Unlock()
-	if mappable || h.flags&fmodeExec != 0 {
+	if mappable || h.flags&request.OpenExec != 0 {
 		h.record(recordedOpen)
 	}
 }
 
 // Create implements fuse.RawFileSystem. The file may have been made by another node since the kernel looked.
 func (f *FS) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) (st fuse.Status) {
-	ctx, stop, err := f.begin(cancel, &in.InHeader)
+	ctx, stop, err := f.req.Begin(cancel, &in.InHeader)
 	defer stop()
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	ctx, change := f.kernel.ChangeName(ctx, file.Ino(in.NodeId), name)
 	defer change.End(&st)
 	by, a, existed, err := f.makeOpen(ctx, in, file.Make{Name: name, Exclusive: in.Flags&unix.O_EXCL != 0})
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	f.indexNames.note(a.Ino, name)
 	if !existed {
@@ -303,26 +289,26 @@ func (f *FS) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out 
 			h.reserveSoon(ctx)
 		}
 	} else if a, err = f.reopen(ctx, in, a, &out.OpenOut); err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
-	f.fillEntry(&out.EntryOut, f.changed(ctx, a))
+	fuseattr.FillEntry(f.door.Guest(), &out.EntryOut, f.changed(ctx, a))
 	return fuse.OK
 }
 
 // Tmpfile implements fuse.RawFileSystem: a file without a name, which goes with its last handle unless it is linked before.
 func (f *FS) Tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fuse.CreateOut) fuse.Status {
-	ctx, stop, err := f.begin(cancel, &in.InHeader)
+	ctx, stop, err := f.req.Begin(cancel, &in.InHeader)
 	defer stop()
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	by, a, _, err := f.makeOpen(ctx, in, file.Make{Nameless: true, Linkable: in.Flags&unix.O_EXCL == 0})
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	f.openHandle(by, in.Flags, &file.Content{Attr: a, To: 1 << 62}, &out.OpenOut).claimMade(ctx)
 	f.lostName(a.Ino)
-	f.fillEntry(&out.EntryOut, a)
+	fuseattr.FillEntry(f.door.Guest(), &out.EntryOut, a)
 	return fuse.OK
 }
 
@@ -333,10 +319,10 @@ func (f *FS) reopen(ctx context.Context, in *fuse.CreateIn, a file.Attr, out *fu
 		return a, dc.Errorf(dc.IsDir, "open", a.Ino.String(), "")
 	}
 	// The kernel has not checked the mode, and an open that is answered from memory does not.
-	if _, err := f.cfg.Service.Stat(ctx, a.Ino, access(in.Flags)); err != nil {
+	if _, err := f.cfg.Service.Stat(ctx, a.Ino, request.Access(in.Flags)); err != nil {
 		return a, err
 	}
-	by, c, err := f.openAs(ctx, &in.InHeader, a.Ino, access(in.Flags))
+	by, c, err := f.openAs(ctx, &in.InHeader, a.Ino, request.Access(in.Flags))
 	if err != nil {
 		return a, err
 	}
@@ -372,14 +358,14 @@ func (f *FS) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 	if h == nil {
 		return st
 	}
-	f.recent.drop(in.Pid)
+	f.req.Drop(in.Pid)
 	if at := h.droppedAt.Swap(nil); at != nil {
 		f.kernel.DroppedPages(h.inode.ino, *at)
 	}
 	if !h.writable && !h.inode.locked.Load() {
 		return fuse.OK
 	}
-	ctx, stop := f.finishing(h.by, &in.InHeader) // not interruptible: the caller could not try again
+	ctx, stop := f.req.Finishing(h.by, &in.InHeader) // not interruptible: the caller could not try again
 	defer stop()
 	var err error
 	if h.writable {
@@ -387,7 +373,7 @@ func (f *FS) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 		h.inode.updateOthers(ctx, h.pages)
 		h.inode.updateSizes(ctx, h.pages, pagecache.ForCommits)
 	}
-	return f.status(ctx, cmp.Or(err, h.unlockProcess(ctx, in.LockOwner)))
+	return f.req.Status(ctx, cmp.Or(err, h.unlockProcess(ctx, in.LockOwner)))
 }
 
 // Fsync implements fuse.RawFileSystem.
@@ -396,8 +382,8 @@ func (f *FS) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	if h == nil {
 		return st
 	}
-	f.recent.drop(in.Pid)
-	ctx, stop := f.finishing(h.by, &in.InHeader)
+	f.req.Drop(in.Pid)
+	ctx, stop := f.req.Finishing(h.by, &in.InHeader)
 	defer stop()
 	defer h.inode.updateSizes(ctx, h.pages, pagecache.ForCommits)
 	defer h.inode.updateOthers(ctx, h.pages)
@@ -405,7 +391,7 @@ func (f *FS) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	if err == nil && h.clashed.Load() && h.stored.Load() { // an earlier connection has replaced its stores
 		err = h.clashError()
 	}
-	return f.status(ctx, err)
+	return f.req.Status(ctx, err)
 }
 
 // Release implements fuse.RawFileSystem.
@@ -422,7 +408,7 @@ func (f *FS) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	h.forget()
 	defer f.losses.unmarkMappable(h.mappable)
 	n := h.inode
-	ctx, stop := f.finishing(h.by, &in.InHeader)
+	ctx, stop := f.req.Finishing(h.by, &in.InHeader)
 	defer stop()
 	err := n.unlockHandle(ctx, h)
 	if err == nil && h.writable && n.dirtySince(0) {

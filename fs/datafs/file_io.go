@@ -37,16 +37,16 @@ func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.Rea
 			return nil, st
 		}
 	}
-	ctx, stop, err := f.beginOn(h.by, cancel, &in.InHeader)
+	ctx, stop, err := f.req.BeginOn(h.by, cancel, &in.InHeader)
 	defer stop()
 	if err != nil {
-		return nil, f.status(ctx, err)
+		return nil, f.req.Status(ctx, err)
 	}
 	if _, err := h.guard(ctx); err != nil {
-		return nil, f.status(ctx, err)
+		return nil, f.req.Status(ctx, err)
 	}
 	if err := h.checkRead(); err != nil {
-		return nil, f.status(ctx, err)
+		return nil, f.req.Status(ctx, err)
 	}
 	read := h.fillPages
 	if !fills {
@@ -54,7 +54,7 @@ func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.Rea
 	}
 	n, err := read(ctx, in, buf[:min(len(buf), int(in.Size))])
 	if err != nil {
-		return nil, f.status(ctx, err)
+		return nil, f.req.Status(ctx, err)
 	}
 	if h.recognize(int64(in.Offset), buf[:n]) && fills && !checked {
 		return f.Read(cancel, in, buf)
@@ -109,18 +109,18 @@ func (f *FS) write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint3
 	if h == nil {
 		return 0, st
 	}
-	ctx, stop, err := f.beginOn(h.by, cancel, &in.InHeader)
+	ctx, stop, err := f.req.BeginOn(h.by, cancel, &in.InHeader)
 	defer stop()
 	if err != nil {
-		return 0, f.status(ctx, err)
+		return 0, f.req.Status(ctx, err)
 	}
 	if in.Offset > file.MaxFileBytes || in.Offset+uint64(len(data)) > file.MaxFileBytes {
-		return 0, f.status(ctx, dc.Errorf(dc.TooLarge, "write", h.inode.ino.String(),
+		return 0, f.req.Status(ctx, dc.Errorf(dc.TooLarge, "write", h.inode.ino.String(),
 			"offset %d is beyond the limit of %d for a file", in.Offset, int64(file.MaxFileBytes)))
 	}
 	room, length, err := h.inode.reserveWrite(ctx, in, int64(len(data)))
 	if err != nil {
-		return 0, f.status(ctx, err)
+		return 0, f.req.Status(ctx, err)
 	}
 	defer room.release()
 	data = data[:length]
@@ -131,11 +131,11 @@ func (f *FS) write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint3
 		err = h.write(ctx, in, data)
 	}
 	if err != nil {
-		return 0, f.status(ctx, err)
+		return 0, f.req.Status(ctx, err)
 	}
 	if h.sync || in.Flags&unix.O_DSYNC != 0 {
 		if err := h.fsync(ctx, cancel, &in.InHeader); err != nil {
-			return 0, f.status(ctx, err)
+			return 0, f.req.Status(ctx, err)
 		}
 	}
 	return uint32(len(data)), fuse.OK

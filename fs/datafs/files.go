@@ -12,6 +12,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sync/errgroup"
 
+	"missingos/fs/datafs/internal/service"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/pathname"
@@ -58,7 +59,7 @@ type realPath struct {
 
 // resolve follows a path name by name, as the kernel would if this filesystem were at /dc/data.
 func (f Files) resolve(ctx context.Context, name string, follow bool) (none realPath, _ error) {
-	mount := pathname.Names(usualPath)
+	mount := pathname.Names(service.UsualPath)
 	at, rest := slices.Clone(mount), pathname.Names(name) // the names from / on, and those that are left
 	var below []file.Attr                                 // of the names in at after mount
 	outside := dc.Errorf(dc.Invalid, "lookup", name, "a symbolic link leads out of /dc/data, or links form a loop")
@@ -152,7 +153,7 @@ func (f Files) ensure(ctx context.Context, name string, mode uint32) (file.Attr,
 
 // use runs fn on an open file.
 func (f Files) use(ctx context.Context, ino file.Ino, access uint32, fn func(*handle) error) error {
-	if err := f.fs.permit(ctx, file.Access{Ino: ino, Want: file.Rights(access)}); err != nil {
+	if err := f.fs.rights.Permit(ctx, file.Access{Ino: ino, Want: file.Rights(access)}); err != nil {
 		return err
 	}
 	if err := f.checkMode(ctx, ino, access); err != nil {
@@ -184,7 +185,7 @@ func (f Files) readable(ctx context.Context, name string, follow bool) (file.Att
 		err = f.checkMode(ctx, a.Ino, fuse.R_OK)
 	}
 	if err == nil {
-		err = f.fs.permit(ctx, file.Access{Ino: a.Ino, Want: file.MayRead})
+		err = f.fs.rights.Permit(ctx, file.Access{Ino: a.Ino, Want: file.MayRead})
 	}
 	return a, err
 }
@@ -248,11 +249,11 @@ func (f Files) Remove(ctx context.Context, name string) error {
 		var entries []file.Entry
 		var group errgroup.Group
 		group.SetLimit(removals)
-		entries, err = names.List(ctx, a.Ino, "", dirPage)
+		entries, err = names.List(ctx, a.Ino, "", service.DirPage)
 		for _, e := range entries {
 			group.Go(func() error { _, err := names.Unlink(ctx, a.Ino, e.Name, false); return err })
 		}
-		more, err = len(entries) == dirPage, cmp.Or(err, group.Wait())
+		more, err = len(entries) == service.DirPage, cmp.Or(err, group.Wait())
 	}
 	if err != nil {
 		return err

@@ -3,6 +3,7 @@ package datafs
 import (
 	"context"
 
+	"missingos/fs/datafs/internal/service"
 	"missingos/srv/dc/file"
 )
 
@@ -11,8 +12,8 @@ func (f Files) List(ctx context.Context, name string) (all []file.Entry, err err
 	dir, err := f.Stat(ctx, name)
 	for after := ""; err == nil; after = all[len(all)-1].Name {
 		var page []file.Entry
-		page, err = f.fs.cfg.Service.List(ctx, dir.Ino, after, dirPage)
-		if all = append(all, page...); len(page) < dirPage {
+		page, err = f.fs.cfg.Service.List(ctx, dir.Ino, after, service.DirPage)
+		if all = append(all, page...); len(page) < service.DirPage {
 			break
 		}
 	}

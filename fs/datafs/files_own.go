@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/service"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/pathname"
@@ -29,7 +30,7 @@ func (f Files) OwnDir(ctx context.Context, name string, uid, gid, mode uint32) e
 	case err != nil:
 	case !a.IsDir() || a.UID != uid && a.UID != 0 || a.Mode&(unix.S_IWGRP|unix.S_IWOTH) != 0:
 		err = dc.Errorf(dc.Denied, "", "", "%s/%s must be a directory that only uid %d can change; have root repair it",
-			usualPath, name, uid)
+			service.UsualPath, name, uid)
 	case a.UID != uid: // also if an earlier call was interrupted here
 		_, err = f.fs.cfg.Service.SetAttr(ctx, a.Ino, file.SetAttr{UID: &uid, GID: &gid})
 	}

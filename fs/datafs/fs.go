@@ -12,6 +12,9 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"missingos/fs/datafs/internal/kernelcache"
+	"missingos/fs/datafs/internal/permit"
+	"missingos/fs/datafs/internal/request"
+	"missingos/fs/datafs/internal/service"
 	"missingos/fs/datafs/internal/twins"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
@@ -28,12 +31,7 @@ const (
 	flushAfter   = 2 * time.Second        // how long written data stays on this node only
 	flushLook    = 500 * time.Millisecond // how often that is looked for
 	flushWorkers = 4
-	// An operation that follows one which got no answer in dc.OpTimeout waits no longer than afterFailure: the kernel asks twice
-	// before it reports that a name cannot be looked up.
-	afterFailure  = 4 * time.Second
-	failureRecent = 10 * time.Second
-	blockBytes    = 4096 // st_blksize; a larger one would become the kernel's block size for its cache
-	nameMax       = dc.MaxNameBytes
+	nameMax      = dc.MaxNameBytes
 )
 
 // Config is what the room needs.
@@ -69,6 +67,7 @@ type FS struct {
 	*shared
 	Attempts // of the task that the connection belongs to
 	door     *synth.Door
+	req      *request.Conn
 	guest    bool
 	keeps    atomic.Bool // its kernel is made promises
 	kernel   *kernelcache.Cache
@@ -99,7 +98,10 @@ type FS struct {
 // shared is what all connections of a node have in common.
 type shared struct {
 	features
-	watches watchCount
+	node     *service.Node
+	rights   *permit.Checker
+	requests request.Node
+	watches  watchCount
 
 	inlinePause inlinePause
 	rollbacks   sync.Map // the *rollback.Progress of each directory that this node is rolling back
@@ -115,7 +117,6 @@ type shared struct {
 	twinStore  twins.Store
 	own        *FS // the node's own mount
 	walker     pathWalker
-	recent     recentLookups
 	indexNames indexNames
 	kernels    kernelcache.Set
 	started    time.Time
@@ -127,7 +128,6 @@ type shared struct {
 	mapsDirect atomic.Bool // the kernel lets a descriptor that bypasses its cache be mapped
 	skipsFlush atomic.Bool // it obeys FOPEN_NOFLUSH, so the dropper's close does not wait for a reader's lock
 	dirtyBytes atomic.Int64
-	failed     atomic.Int64    // when an operation last got no answer, Unix nanoseconds; 0 once one did
 	life       context.Context // ended by stop
 	stop       context.CancelFunc
 	done       sync.WaitGroup
@@ -162,11 +162,16 @@ func New(cfg Config) *FS {
 	ctx, stop := context.WithCancel(dc.WithPrincipal(context.Background(), dc.System(cfg.Node)))
 	s := &shared{cfg: cfg, stop: stop, inodes: map[file.Ino]*inode{}, last: synth.FirstNumber()}
 	s.features, s.released.L = featuresOf(cfg.Service), &s.mu
+	s.node = &service.Node{
+		Service: cfg.Service, Features: service.FeaturesOf(cfg.Service),
+		ID: cfg.Node, Worker: cfg.Worker, Formats: cfg.Formats, Log: cfg.Log,
+	}
+	s.rights = permit.New(cfg.Auth, s.node.Features)
 	f := s.view(cfg.Door, false)
 	f.firstOpen, f.losses = make(chan struct{}, 1), newLosses(cfg.Log)
 	f.life, f.first, f.tasksAdopted = ctx, f.last, make(chan struct{})
 	f.blocks = newBlockCache(cfg.Service, cfg.Node)
-	f.blocks.worker, f.blocks.disk, f.blocks.permit = cfg.Worker, cfg.Cache, f.permitCached
+	f.blocks.worker, f.blocks.disk, f.blocks.permit = cfg.Worker, cfg.Cache, f.rights.PermitCached
 	f.twinStore.Dir = cfg.SpillDir
 	f.own, f.started = f, time.Now()
 	if cfg.Path != "" {
@@ -185,7 +190,7 @@ func New(cfg Config) *FS {
 	f.done.Go(func() { f.reportOpens(ctx) })
 	f.pages.life = ctx
 	f.pages.start.Do(func() { f.startThread(ctx, &f.pages.mountThread) })
-	if moves := f.moves; moves != nil {
+	if moves := f.node.Moves; moves != nil {
 		f.startThread(ctx, &f.walker.mountThread)
 		f.done.Go(func() { f.followMoves(ctx, moves) })
 	}
@@ -291,31 +296,17 @@ func (f *FS) report(ctx context.Context) {
 	}
 }
 
-// begin makes the ctx of one operation. Whatever the thread looked up before, it has gone on to something else.
-// stop must be called also if the caller is refused.
-func (f *FS) begin(cancel <-chan struct{}, h *fuse.InHeader) (_ context.Context, stop context.CancelFunc, _ error) {
-	f.recent.drop(h.Pid)
-	ctx, stop := f.context(cancel, h, f.patience())
-	return ctx, stop, f.admit(ctx)
-}
+// origin is the request.Origin of a connection.
+type origin struct{ *FS }
 
-// patience is how long an operation may take now.
-func (f *FS) patience() time.Duration {
-	if at := f.failed.Load(); at != 0 && time.Since(time.Unix(0, at)) < failureRecent {
-		return afterFailure
-	}
-	return dc.OpTimeout
-}
-
-func (f *FS) context(cancel <-chan struct{}, h *fuse.InHeader, timeout time.Duration) (context.Context, context.CancelFunc) {
-	ctx, stop := f.door.Context(cancel, h, timeout)
+func (f origin) Visit(ctx context.Context, h *fuse.InHeader) context.Context {
 	if f.cfg.Worker && !f.guest {
-		ctx = f.walker.visit(ctx, h)
+		return f.walker.visit(ctx, h)
 	}
-	return f.prepare(ctx, h), stop
+	return ctx
 }
 
-func (f *FS) prepare(ctx context.Context, h *fuse.InHeader) context.Context {
+func (f origin) Prepare(ctx context.Context, h *fuse.InHeader) context.Context {
 	f.awaitTasks()
 	if f.keeps.Load() {
 		f.kernel.Heard(h)
@@ -327,33 +318,7 @@ func (f *FS) prepare(ctx context.Context, h *fuse.InHeader) context.Context {
 	if !f.fence.IsZero() {
 		ctx = dc.WithFence(ctx, f.fence)
 	}
-	return f.withGroups(ctx)
-}
-
-// withGroups adds the caller's groups, which the kernel does not tell, unless a login or a job has brought them.
-func (f *FS) withGroups(ctx context.Context) context.Context {
-	p, _ := dc.PrincipalOf(ctx)
-	if p.UID == 0 || p.Groups != nil || f.guest {
-		return ctx
-	}
-	p.Groups = f.recent.groups(p.PID, p.UID, p.GID)
-	return dc.WithPrincipal(ctx, p)
-}
-
-// status is the errno for err. Names that do not exist are no news.
-func (f *FS) status(ctx context.Context, err error) fuse.Status {
-	if err == nil {
-		f.failed.Store(0)
-		return fuse.OK
-	}
-	switch dc.KindOf(err) {
-	case dc.NotFound:
-		f.failed.Store(0)
-		return fuse.ENOENT
-	case dc.Unavailable:
-		f.failed.Store(time.Now().UnixNano())
-	}
-	return f.door.Status(ctx, err)
+	return ctx
 }
 
 // open gives the state of an inode that is open here, or nil.
@@ -370,24 +335,4 @@ func (f *FS) saw(a file.Attr) file.Attr {
 		return n.saw(a)
 	}
 	return a
-}
-
-func (f *FS) fillAttr(out *fuse.Attr, a *file.Attr) {
-	*out = fuse.Attr{
-		Ino: uint64(a.Ino), Size: uint64(a.Size), Blocks: uint64(a.Allocated+511) / 512, Mode: a.Mode, Nlink: a.Nlink,
-		Owner: fuse.Owner{Uid: a.UID, Gid: a.GID}, Rdev: a.Rdev, Blksize: blockBytes,
-	}
-	if a.IsDir() {
-		out.Size, out.Blocks = blockBytes, blockBytes/512
-	}
-	out.Atime, out.Atimensec = splitTime(a.Atime)
-	out.Mtime, out.Mtimensec = splitTime(a.Mtime)
-	out.Ctime, out.Ctimensec = splitTime(a.Ctime)
-	showImageOwner(f.door.Guest(), out, a)
-}
-
-// fillEntry answers a request that found or made a. It promises nothing: the times to live are 0.
-func (f *FS) fillEntry(out *fuse.EntryOut, a file.Attr) {
-	*out = fuse.EntryOut{NodeId: uint64(a.Ino), Generation: 1}
-	f.fillAttr(&out.Attr, &a)
 }

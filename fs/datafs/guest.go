@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/datafs/internal/kernelcache"
+	"missingos/fs/datafs/internal/request"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -83,6 +84,7 @@ func (s *shared) view(door *synth.Door, guest bool) *FS {
 		RawFileSystem: fuse.NewDefaultRawFileSystem(), shared: s, door: door, guest: guest,
 		kernel: kernelcache.New(s.cfg.Service, guest), handles: map[uint64]*handle{}, dirs: map[uint64]*dirHandle{},
 	}
+	f.req = s.requests.NewConn(door, guest, s.rights, origin{f})
 	f.snapshots = newSnapshotFS(f)
 	return f
 }
@@ -126,9 +128,9 @@ func (f *FS) leave() map[uint64]uint32 {
 func (f *FS) opened(in *fuse.InHeader, node, fh uint64) (*handle, fuse.Status) {
 	h, st := f.closing(in, node, fh)
 	if h != nil && h.inode.unloaded.Load() {
-		ctx, stop := f.context(nil, in, dc.OpTimeout)
+		ctx, stop := f.req.Context(nil, in, dc.OpTimeout)
 		defer stop()
-		if st = f.status(ctx, h.load()); st != fuse.OK {
+		if st = f.req.Status(ctx, h.load()); st != fuse.OK {
 			h = nil
 		}
 	}
@@ -147,11 +149,11 @@ func (f *FS) closing(in *fuse.InHeader, node, fh uint64) (*handle, fuse.Status) 
 	if !f.guest && !f.takenOver {
 		return nil, fuse.EBADF
 	}
-	ctx, stop := f.context(nil, in, dc.OpTimeout)
+	ctx, stop := f.req.Context(nil, in, dc.OpTimeout)
 	defer stop()
 	h, err := f.revive(ctx, in, file.Ino(node), fh)
 	if err != nil {
-		return nil, f.status(ctx, err)
+		return nil, f.req.Status(ctx, err)
 	}
 	return h, fuse.OK
 }
@@ -166,7 +168,7 @@ func (f *FS) revive(ctx context.Context, in *fuse.InHeader, ino file.Ino, fh uin
 		return nil, dc.Errorf(dc.Stale, "write", ino.String(),
 			"the node's daemon ended while the file was open, and unpublished writes may be lost; open it again")
 	}
-	by, err := f.newOpener(ctx, in, file.Access{Ino: ino, Want: file.AsOpen | file.Rights(access(flags))})
+	by, err := f.req.NewOpener(ctx, in, file.Access{Ino: ino, Want: file.AsOpen | file.Rights(request.Access(flags))})
 	if err != nil {
 		return nil, err
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"missingos/fs/datafs/internal/extents"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -22,7 +23,7 @@ type Image struct {
 
 // OpenImage opens an image that this node holds under a token. Any earlier Image of it must have been closed.
 func (f Files) OpenImage(ctx context.Context, ino file.Ino, token uint64) (*Image, error) {
-	c, err := f.fs.cfg.Service.Open(f.fs.onThisNode(ctx), ino, fuse.R_OK)
+	c, err := f.fs.cfg.Service.Open(f.fs.node.Here(ctx), ino, fuse.R_OK)
 	if err != nil {
 		return nil, err
 	}
@@ -34,12 +35,6 @@ func (f Files) OpenImage(ctx context.Context, ino file.Ino, token uint64) (*Imag
 		return nil, err
 	}
 	return i, nil
-}
-
-func (f *FS) onThisNode(ctx context.Context) context.Context {
-	who, _ := dc.PrincipalOf(ctx)
-	who.Node = f.cfg.Node
-	return dc.WithPrincipal(ctx, who)
 }
 
 // Attr returns the attributes that were heard of last.
@@ -67,7 +62,7 @@ func (i *Image) checkRange(off int64, p []byte) error {
 // says that a block of this range has no good copy, and that all writes still hold.
 func (i *Image) ReadAt(ctx context.Context, p []byte, off int64) error {
 	n := i.handle.inode
-	_, err := n.read(n.fs.onThisNode(ctx), off, p)
+	_, err := n.read(n.fs.node.Here(ctx), off, p)
 	lost := i.handle.told(ctx, nil)
 	if lost != nil && dc.KindOf(lost) == dc.Corrupt {
 		lost = dc.Errorf(dc.Internal, "", "", "%v", lost)
@@ -80,7 +75,7 @@ func (i *Image) WriteAt(ctx context.Context, p []byte, off int64) error {
 	if err := i.checkRange(off, p); err != nil {
 		return err
 	}
-	ctx = i.handle.inode.fs.onThisNode(ctx)
+	ctx = i.handle.inode.fs.node.Here(ctx)
 	return i.withRoom(ctx, func() error { return i.write(ctx, p, off) })
 }
 
@@ -104,7 +99,7 @@ func (i *Image) write(ctx context.Context, p []byte, off int64) error {
 // before its commit.
 func (i *Image) Flush(ctx context.Context) error {
 	n := i.handle.inode
-	ctx = n.fs.onThisNode(ctx)
+	ctx = n.fs.node.Here(ctx)
 	err := i.withRoom(ctx, func() error { return n.flush(ctx) })
 	return cmp.Or(i.handle.told(ctx, nil), err, i.checkHeld())
 }
@@ -112,20 +107,20 @@ func (i *Image) Flush(ctx context.Context) error {
 // Discard makes a hole from off on, and tells how far it has come towards end.
 func (i *Image) Discard(ctx context.Context, off, end int64) (next int64, _ error) {
 	n := i.handle.inode
-	v, err := n.look(n.fs.onThisNode(ctx), off, end)
+	v, err := n.look(n.fs.node.Here(ctx), off, end)
 	if err != nil {
 		return 0, err
 	}
 	next = min(end, v.content.To) // which bounds the extents that one command removes
 	empty := false
-	for from, to := range holes(v.content, off, next) {
+	for from, to := range extents.Holes(v.content, off, next) {
 		empty = from == off && to == next
 	}
 	if empty && v.local.Empty() {
 		return next, nil
 	}
 	hole := file.Commit{Pieces: []file.Piece{{Off: off, Len: next - off}}}
-	return next, i.withRoom(n.fs.onThisNode(ctx), func() error { return i.commit(ctx, hole) })
+	return next, i.withRoom(n.fs.node.Here(ctx), func() error { return i.commit(ctx, hole) })
 }
 
 // Grow makes the image at least that large.
@@ -144,7 +139,7 @@ func (i *Image) MarkMade(ctx context.Context) error {
 // commit publishes the writes and then c. It is ordered as they are, so a delayed attempt undoes no later write.
 func (i *Image) commit(ctx context.Context, c file.Commit) error {
 	n := i.handle.inode
-	ctx = dc.WithFence(n.fs.onThisNode(ctx), i.handle.condition())
+	ctx = dc.WithFence(n.fs.node.Here(ctx), i.handle.condition())
 	if err := n.begin(ctx); err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 
+	"missingos/fs/datafs/internal/extents"
 	"missingos/fs/datafs/internal/journal"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -79,7 +80,7 @@ func (i *Image) skipStored(ctx context.Context, offsets []int64) ([]int64, error
 		if err != nil {
 			return offsets[at:], err
 		}
-		for range holes(v.content, off, off+1) {
+		for range extents.Holes(v.content, off, off+1) {
 			return offsets[at:], nil
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/datafs/internal/pagecache"
+	"missingos/fs/datafs/internal/request"
 	"missingos/fs/datafs/internal/writes"
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
@@ -56,7 +57,7 @@ type inode struct {
 	last          file.Attr     // of the highest version heard of
 	content       *file.Content // nil: unknown. Never changed, only replaced
 	pageEnd       int64         // where the extents end that were heard of last; 0 if one page has all
-	writes        writes.File[*task, *opener]
+	writes        writes.File[*task, *request.Opener]
 	sending       int // early blocks under way
 	unsynced      unsyncedBlocks
 	copies        copyChecks

@@ -7,6 +7,7 @@ import (
 	"path"
 	"time"
 
+	"missingos/fs/datafs/internal/service"
 	"missingos/srv/dc/file"
 )
 
@@ -50,11 +51,11 @@ func (f ioFS) ReadDir(name string) (all []fs.DirEntry, err error) {
 	a, err := f.files.readable(f.ctx, name, true)
 	for after, more := "", true; more && err == nil; {
 		var page []file.Entry
-		page, err = names.List(f.ctx, a.Ino, after, dirPage)
+		page, err = names.List(f.ctx, a.Ino, after, service.DirPage)
 		for _, e := range page {
 			all, after = append(all, fs.FileInfoToDirEntry(ioInfo{e.Name, e.Attr})), e.Name
 		}
-		more = len(page) == dirPage
+		more = len(page) == service.DirPage
 	}
 	return all, err
 }

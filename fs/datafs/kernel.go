@@ -39,9 +39,9 @@ func (f *FS) checkAbsent(cancel <-chan struct{}, h *fuse.InHeader) {
 	if len(names) == 0 {
 		return
 	}
-	ctx, stop := f.context(cancel, h, kernelcache.KeptFor)
+	ctx, stop := f.req.Context(cancel, h, kernelcache.KeptFor)
 	defer stop()
-	ctx = f.asNode(ctx) // the names may be another user's
+	ctx = f.node.AsDaemon(ctx) // the names may be another user's
 	for _, name := range names {
 		if _, err := f.cfg.Service.Lookup(ctx, dir, name); err == nil || dc.KindOf(err) != dc.NotFound {
 			k.Refute(dir, name)

@@ -27,14 +27,14 @@ func (f *FS) lockOf(in *fuse.LkIn) file.Lock {
 
 // GetLk implements fuse.RawFileSystem.
 func (f *FS) GetLk(cancel <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) fuse.Status {
-	f.recent.drop(in.Pid)
-	ctx, stop := f.context(cancel, &in.InHeader, lockTimeout)
+	f.req.Drop(in.Pid)
+	ctx, stop := f.req.Context(cancel, &in.InHeader, lockTimeout)
 	defer stop()
-	if err := f.admit(ctx); err != nil {
-		return f.status(ctx, err)
+	if err := f.rights.Admit(ctx); err != nil {
+		return f.req.Status(ctx, err)
 	}
 	if err := f.checkFormerHolders(ctx, file.Ino(in.NodeId)); err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	l, found, err := f.testLock(ctx, in)
 	out.Lk = fuse.FileLock{Typ: unix.F_UNLCK}
@@ -44,7 +44,7 @@ func (f *FS) GetLk(cancel <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) fuse.
 			out.Lk.Typ = unix.F_WRLCK
 		}
 	}
-	return f.status(ctx, err)
+	return f.req.Status(ctx, err)
 }
 
 // SetLk implements fuse.RawFileSystem.
@@ -62,23 +62,23 @@ func (f *FS) setLock(cancel <-chan struct{}, in *fuse.LkIn, wait bool) fuse.Stat
 	if h == nil {
 		return st
 	}
-	f.recent.drop(in.Pid)
+	f.req.Drop(in.Pid)
 	l, unlock := f.lockOf(in), in.Lk.Typ == unix.F_UNLCK
-	ctx, stop := f.finishing(h.by, &in.InHeader) // not interruptible: it may publish
+	ctx, stop := f.req.Finishing(h.by, &in.InHeader) // not interruptible: it may publish
 	defer stop()
 	var err error
 	// All but an exclusive range may let others in where the owner has written: a flock is given up on the way to another.
 	holds := f.cfg.Service.Holds(l)
 	if holds && (l.Flock || !l.Exclusive) && !f.coveredByTurns(l) {
 		if err := h.releaseStores(ctx, in.Pid, l); err != nil {
-			return f.status(ctx, err)
+			return f.req.Status(ctx, err)
 		}
 		if err = h.inode.handOver(ctx); errors.Is(err, dc.NoSpace) && h.inode.dropRefused(ctx, err) {
 			err = nil
 		}
 	}
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	switch _, err = h.guard(ctx); {
 	case err == nil && !unlock:
@@ -88,7 +88,7 @@ func (f *FS) setLock(cancel <-chan struct{}, in *fuse.LkIn, wait bool) fuse.Stat
 	case unlock && holds: // also through a stale handle, or all nodes would wait for its close
 		err = cmp.Or(err, h.unlock(ctx, l))
 	}
-	return f.status(ctx, err)
+	return f.req.Status(ctx, err)
 }
 
 // unlock gives up the bytes of l.
@@ -109,17 +109,17 @@ func (f *FS) lock(cancel <-chan struct{}, in *fuse.LkIn, h *handle, wait bool) f
 	if wait {
 		timeout = 0
 	}
-	ctx, stop, err := f.through(h.by, cancel, &in.InHeader, timeout)
+	ctx, stop, err := f.req.Through(h.by, cancel, &in.InHeader, timeout)
 	defer stop()
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	if err := h.tieForLock(in.Pid); err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	l, n := f.lockOf(in), h.inode
 	if err := cmp.Or(f.checkFormerHolders(ctx, n.ino), h.checkAfterFailedTry(l, wait)); err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	h.locker.Note(in)
 	n.locked.Store(true)
@@ -129,18 +129,18 @@ func (f *FS) lock(cancel <-chan struct{}, in *fuse.LkIn, h *handle, wait bool) f
 	<-n.locking
 	had := f.cfg.Service.Holds(l)
 	if err := h.beforePresence(ctx, l, had); err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	if err := f.cfg.Service.Lock(ctx, l, wait); err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	waiting := ctx
-	ctx, stop = f.finishing(h.by, &in.InHeader) // it is held now, whatever signal comes
+	ctx, stop = f.req.Finishing(h.by, &in.InHeader) // it is held now, whatever signal comes
 	defer stop()
 	err = n.refresh(ctx)
 	if err == nil && !had { // this wait can outlast ctx, and a signal may end it
 		err = n.awaitPostponed(waiting)
-		ctx, stop = f.finishing(h.by, &in.InHeader)
+		ctx, stop = f.req.Finishing(h.by, &in.InHeader)
 		defer stop()
 	}
 	if err == nil {
@@ -158,7 +158,7 @@ func (f *FS) lock(cancel <-chan struct{}, in *fuse.LkIn, h *handle, wait bool) f
 	if err != nil && !had {
 		_ = h.unlock(ctx, l) // failing that, it goes when the file is closed
 	}
-	return f.status(ctx, err)
+	return f.req.Status(ctx, err)
 }
 
 // allOf stands for all that an owner may hold of the file.

@@ -54,9 +54,9 @@ func (f *FS) checkLosses(ctx context.Context, op, name string, ino file.Ino) err
 
 // checkLossesBelow climbs from each file that has lost writes, since there are usually far fewer than a tree has names.
 func (f *FS) checkLossesBelow(ctx context.Context, dir file.Ino, name string) error {
-	parents := f.newAncestry()
+	parents := f.node.NewAncestry()
 	for _, ino := range f.losses.inodes() {
-		path, err := parents.path(ctx, ino)
+		path, err := parents.Path(ctx, ino)
 		if err == nil && slices.Contains(path, dir) {
 			err = f.checkLosses(ctx, "rename", name, ino)
 		}

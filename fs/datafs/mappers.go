@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/request"
 	"missingos/fs/internal/caller"
 	"missingos/fs/internal/mounts"
 	"missingos/srv/dc"
@@ -103,6 +104,6 @@ func mappedFiles(ctx context.Context, onlyShared bool) (mappedInodes, error) {
 }
 
 // canInspect tells whether /proc shows the daemon the mappings of the process that has made an open.
-func canInspect(o *opener) bool {
-	return o.header.Pid != 0 && (os.Geteuid() == 0 || os.Geteuid() == int(o.header.Uid))
+func canInspect(o *request.Opener) bool {
+	return o.Header().Pid != 0 && (os.Geteuid() == 0 || os.Geteuid() == int(o.Header().Uid))
 }

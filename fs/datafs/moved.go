@@ -19,12 +19,6 @@ import (
 // moveTries is how often a moved directory is looked up: the kernel refuses to move it while a rename is under way.
 const moveTries = 5
 
-// Moves tells of directories that other nodes rename. client.Data is one.
-type Moves interface {
-	Moved() <-chan file.Ino
-	Path(ctx context.Context, ino file.Ino) string
-}
-
 // A pathWalker is the thread that looks moved directories up. On a worker it does that as one of the mount's users.
 type pathWalker struct {
 	mountThread

@@ -9,25 +9,26 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/fuseattr"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
 // Lookup implements fuse.RawFileSystem. With ENOENT, out says how long the kernel may keep that answer.
 func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
-	ctx, stop, err := f.begin(cancel, h)
+	ctx, stop, err := f.req.Begin(cancel, h)
 	defer stop()
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	if len(name) > nameMax { // from memory it would be absent
-		return f.status(ctx, dc.Errorf(dc.NameTooLong, "lookup", name, "the name has %d bytes, the limit is %d", len(name), nameMax))
+		return f.req.Status(ctx, dc.Errorf(dc.NameTooLong, "lookup", name, "the name has %d bytes, the limit is %d", len(name), nameMax))
 	}
-	if err := f.permitSearch(ctx, file.Ino(h.NodeId)); err != nil {
-		return f.status(ctx, err)
+	if err := f.rights.PermitSearch(ctx, file.Ino(h.NodeId)); err != nil {
+		return f.req.Status(ctx, err)
 	}
 	who, _ := dc.PrincipalOf(ctx)
-	if !f.restricted(who) { // the listing could be refused, and that audited
+	if !f.rights.Restricted(who) { // the listing could be refused, and that audited
 		f.listAhead(ctx, file.Ino(h.NodeId), name)
 	}
 	a, err := f.cfg.Service.Lookup(ctx, file.Ino(h.NodeId), name)
@@ -39,9 +40,9 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 		out.SetEntryTimeout(f.kernel.PromiseAbsent(h.Pid, file.Ino(h.NodeId), name))
 	}
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
-	f.failed.Store(0)
+	f.req.Reached()
 	f.trash.note(a)
 	f.quotas.note(a)
 	f.indexNames.note(a.Ino, name)
@@ -51,16 +52,16 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 			err = f.beforeAttributes(ctx, n)
 		}
 		if err != nil {
-			return f.status(ctx, err)
+			return f.req.Status(ctx, err)
 		}
 	}
-	f.fillEntry(out, a)
+	fuseattr.FillEntry(f.door.Guest(), out, a)
 	if keeps {
 		ofName, ofAttr := f.kernel.PromiseName(h.Pid, file.Ino(h.NodeId), name, a, f.stillAt(a))
 		out.SetEntryTimeout(ofName)
 		out.SetAttrTimeout(ofAttr)
 	} else if n == nil {
-		f.recent.put(h.Pid, a)
+		f.req.Put(h.Pid, a)
 	}
 	return fuse.OK
 }
@@ -89,18 +90,18 @@ func (f *FS) make(cancel <-chan struct{}, h *fuse.InHeader, m file.Make, out *fu
 	ctx, stop, err := f.beginChange(cancel, h)
 	defer stop()
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
-	m.Dir, m.Exclusive, m.Image = file.Ino(h.NodeId), true, imageOwnerOf(f.door.Guest(), h.Owner)
+	m.Dir, m.Exclusive, m.Image = file.Ino(h.NodeId), true, fuseattr.ImageOwnerOf(f.door.Guest(), h.Owner)
 	ctx, change := f.kernel.ChangeName(ctx, m.Dir, m.Name)
 	defer change.End(&st)
 	a, _, err := f.makeInQuota(ctx, m)
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	a = f.saw(a)
 	f.kernel.Told(h.Pid, a)
-	f.fillEntry(out, a)
+	fuseattr.FillEntry(f.door.Guest(), out, a)
 	return fuse.OK
 }
 
@@ -109,43 +110,43 @@ func (f *FS) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fus
 	ctx, stop, err := f.beginChange(cancel, &in.InHeader)
 	defer stop()
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	if err := f.publishForName(ctx, "link", name, file.Ino(in.Oldnodeid)); err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	room, err := f.reserveLink(ctx, file.Ino(in.Oldnodeid), file.Ino(in.NodeId))
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	defer room.release()
 	ctx, change := f.kernel.ChangeName(ctx, file.Ino(in.NodeId), name)
 	defer change.End(&st)
 	a, err := f.cfg.Service.Link(ctx, file.Ino(in.Oldnodeid), file.Ino(in.NodeId), name)
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	if n := f.open(a.Ino); n != nil {
 		n.mu.Lock()
 		n.nameless = false
 		n.mu.Unlock()
 	}
-	f.fillEntry(out, f.changed(ctx, a))
+	fuseattr.FillEntry(f.door.Guest(), out, f.changed(ctx, a))
 	return fuse.OK
 }
 
 // Readlink implements fuse.RawFileSystem.
 func (f *FS) Readlink(cancel <-chan struct{}, h *fuse.InHeader) ([]byte, fuse.Status) {
-	ctx, stop, err := f.begin(cancel, h)
+	ctx, stop, err := f.req.Begin(cancel, h)
 	defer stop()
 	if err != nil {
-		return nil, f.status(ctx, err)
+		return nil, f.req.Status(ctx, err)
 	}
-	if err := f.permit(ctx, file.Access{Ino: file.Ino(h.NodeId), Want: file.MayRead}); err != nil {
-		return nil, f.status(ctx, err)
+	if err := f.rights.Permit(ctx, file.Access{Ino: file.Ino(h.NodeId), Want: file.MayRead}); err != nil {
+		return nil, f.req.Status(ctx, err)
 	}
 	target, err := f.cfg.Service.Readlink(ctx, file.Ino(h.NodeId))
-	return target, f.status(ctx, err)
+	return target, f.req.Status(ctx, err)
 }
 
 // Unlink implements fuse.RawFileSystem.
@@ -162,13 +163,13 @@ func (f *FS) remove(cancel <-chan struct{}, h *fuse.InHeader, name string, rmdir
 	ctx, stop, err := f.beginChange(cancel, h)
 	defer stop()
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	ctx, change := f.kernel.ChangeName(ctx, file.Ino(h.NodeId), name)
 	defer change.End(&st)
 	gone, err := f.unlink(ctx, file.Ino(h.NodeId), name, rmdir)
 	f.lostName(gone)
-	return f.status(ctx, err)
+	return f.req.Status(ctx, err)
 }
 
 // lostName notes that an inode has no name any more, so that its last release is reported soon.
@@ -197,11 +198,11 @@ func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName str
 	defer stop()
 	defer room.releaseCounted(ctx)
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	dir, newDir := file.Ino(in.NodeId), file.Ino(in.Newdir)
 	if reserved == fuse.EXDEV { // mv(1) would copy the tree, also its files that have lost writes
-		return cmp.Or(f.status(ctx, f.publishForRename(ctx, dir, name)), reserved)
+		return cmp.Or(f.req.Status(ctx, f.publishForRename(ctx, dir, name)), reserved)
 	}
 	from, to := renameEnd{dir: dir, name: name}, renameEnd{dir: newDir, name: newName}
 	err = f.prepareMove(ctx, from, to, in.Flags)
@@ -212,7 +213,7 @@ func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName str
 		ctx, err = f.replacing(ctx, in, newName)
 	}
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	ctx, change := f.kernel.ChangeName(ctx, newDir, newName)
 	defer change.End(&st)
@@ -225,7 +226,7 @@ func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName str
 		}
 	}
 	f.lostName(gone)
-	return f.status(ctx, err)
+	return f.req.Status(ctx, err)
 }
 
 // prepareMove sees to it that what has the name from is complete, and as safe as the file whose place it takes.

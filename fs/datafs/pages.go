@@ -10,6 +10,7 @@ import (
 
 	"missingos/fs/datafs/internal/kernelcache"
 	"missingos/fs/datafs/internal/pagecache"
+	"missingos/fs/datafs/internal/request"
 	"missingos/srv/dc/file"
 )
 
@@ -23,7 +24,7 @@ type connPages = pagecache.Conn[*FS]
 func (h *handle) pageUse() pagecache.Handle {
 	return pagecache.Handle{
 		Cached: h.isCached(), Bypasses: h.direct, Writes: h.writable, Maps: h.flags&unix.O_ACCMODE == unix.O_RDWR,
-		Reads: h.flags&unix.O_ACCMODE != unix.O_WRONLY && h.flags&fmodeExec == 0, Inherited: h.isInherited(),
+		Reads: h.flags&unix.O_ACCMODE != unix.O_WRONLY && h.flags&request.OpenExec == 0, Inherited: h.isInherited(),
 	}
 }
 
@@ -73,7 +74,7 @@ func (h *handle) usesPages(ctx context.Context) {
 
 // keepPages completes an open that found a. It lets the kernel keep its pages, if they are known to be right.
 func (h *handle) keepPages(ctx context.Context, a file.Attr, out *fuse.OpenOut) {
-	f, program := h.view, h.flags&fmodeExec != 0
+	f, program := h.view, h.flags&request.OpenExec != 0
 	// Kept pages may have no twins.
 	mayKeep := !h.writable || !h.direct && !h.pages.NeedsTwins() && !h.needsReservation()
 	// The kernel makes no request before it maps or splices a kept page, so those need the claim now.

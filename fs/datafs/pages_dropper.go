@@ -14,6 +14,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/fuseattr"
 	"missingos/fs/datafs/internal/host"
 	"missingos/fs/internal/selfcall"
 	"missingos/srv/dc"
@@ -183,13 +184,13 @@ func (f *FS) LookupDropped(
 		return fuse.ENOENT, answered
 	}
 	a, st := f.statDropped(cancel, h, file.Ino(ino))
-	f.fillEntry(out, a)
+	fuseattr.FillEntry(f.door.Guest(), out, a)
 	return st, true
 }
 
 // statDropped gives the attributes for a request of the dropper.
 func (f *FS) statDropped(cancel <-chan struct{}, h *fuse.InHeader, ino file.Ino) (file.Attr, fuse.Status) {
-	ctx, stop := f.context(cancel, h, f.patience())
+	ctx, stop := f.req.Context(cancel, h, f.req.Timeout())
 	defer stop()
 	n := f.open(ino)
 	if n != nil {
@@ -205,13 +206,13 @@ func (f *FS) statDropped(cancel <-chan struct{}, h *fuse.InHeader, ino file.Ino)
 	if err == nil && n != nil {
 		if p := n.pages.Conn(f); p != nil && p.Withholds() {
 			f.kernel.Discard(ino)
-			return a, f.status(ctx, err)
+			return a, f.req.Status(ctx, err)
 		}
 	}
 	if err == nil {
 		f.kernel.Told(h.Pid, a)
 	}
-	return a, f.status(ctx, err)
+	return a, f.req.Status(ctx, err)
 }
 
 // dropPagesOf blocks until the pages are gone, or ctx ends. The caller must hold nothing that a request of the kernel

@@ -17,7 +17,7 @@ import (
 // for writes that bypass its cache, and it does not hear of privileges that another node has given.
 func (f *FS) dropPrivileges(ctx context.Context, a file.Attr, keepsSetID bool) error {
 	who, _ := dc.PrincipalOf(ctx)
-	system := f.asNode(ctx)
+	system := f.node.AsDaemon(ctx)
 	if a.Xattrs {
 		_, err := f.cfg.Service.Xattr(system, a.Ino, capabilities)
 		if err == nil {
@@ -43,25 +43,17 @@ func (f *FS) dropPrivileges(ctx context.Context, a file.Attr, keepsSetID bool) e
 	return err
 }
 
-// asNode gives ctx the daemon's principal, unless that has no rights.
-func (f *FS) asNode(ctx context.Context) context.Context {
-	if f.cfg.Worker {
-		return ctx
-	}
-	return dc.WithPrincipal(ctx, dc.System(f.cfg.Node))
-}
-
 // sameOwner is a chown that changes nothing. Any writer may make it, and like every chown it removes set-id bits and
 // capabilities.
 func sameOwner(a file.Attr) file.SetAttr { return file.SetAttr{UID: &a.UID} }
 
 // removeCapabilities does that for a caller who may write to the file or owns it.
 func (f *FS) removeCapabilities(ctx context.Context, ino file.Ino) error {
-	if err := f.permit(ctx, file.Access{Ino: ino, Want: file.AsOpen | file.MayWrite}); err != nil {
+	if err := f.rights.Permit(ctx, file.Access{Ino: ino, Want: file.AsOpen | file.MayWrite}); err != nil {
 		return err
 	}
 	if who, _ := dc.PrincipalOf(ctx); !f.cfg.Worker || who.UID == 0 {
-		return f.cfg.Service.RemoveXattr(f.asNode(ctx), ino, capabilities)
+		return f.cfg.Service.RemoveXattr(f.node.AsDaemon(ctx), ino, capabilities)
 	}
 	if _, err := f.cfg.Service.Xattr(ctx, ino, capabilities); err != nil {
 		return err

@@ -25,11 +25,6 @@ const (
 	accountIdle     = time.Minute // after so long, an account that is not in use may be dropped
 )
 
-// QuotaReader is a [Service] that has quotas. client.Data is one.
-type QuotaReader interface {
-	QuotaUsage(ctx context.Context, dir, near file.Ino, last file.QuotaUsage) (file.QuotaUsage, error)
-}
-
 // quotaAccounts is what a node knows of the quotas that it uses (docs/design/quotas.md#enforcement).
 type quotaAccounts struct {
 	seen atomic.Bool // some inode is in a quota
@@ -161,8 +156,8 @@ func fits(need, room, limit file.Amount) bool {
 // end it, since programs do not expect EINTR from a write to a file.
 func (a *quotaAccount) takeSlowly(caller context.Context, near file.Ino, need file.Amount) error {
 	who, _ := dc.PrincipalOf(caller)
-	ctx := a.fs.asNode(dc.WithPrincipal(context.Background(), who))
-	ctx, cancel := context.WithTimeout(ctx, a.fs.patience())
+	ctx := a.fs.node.AsDaemon(dc.WithPrincipal(context.Background(), who))
+	ctx, cancel := context.WithTimeout(ctx, a.fs.req.Timeout())
 	defer cancel()
 	for began := time.Now(); ; time.Sleep(quotaPoll) {
 		unsettled, err := a.takeInTurn(ctx, near, need)
@@ -203,7 +198,7 @@ func (a *quotaAccount) commit(ctx context.Context, near file.Ino) error {
 	if err != nil && dc.KindOf(err) != dc.Stale { // that is for the file's own writers to hear
 		return err
 	}
-	if err := a.fs.commitDeferred(ctx); err != nil {
+	if err := a.fs.node.CommitDeferred(ctx); err != nil {
 		return err
 	}
 	return a.refresh(ctx, near, done)
@@ -224,18 +219,10 @@ func (a *quotaAccount) refresh(ctx context.Context, near file.Ino, included file
 }
 
 func (f *FS) quotaUsage(ctx context.Context, dir, near file.Ino, last file.QuotaUsage) (file.QuotaUsage, error) {
-	if service := f.quotaReader; service != nil {
+	if service := f.node.QuotaReader; service != nil {
 		return service.QuotaUsage(ctx, dir, near, last)
 	}
 	return last, dc.Errorf(dc.Unsupported, "quota", "", "the service has no quotas")
-}
-
-// commitDeferred waits until this node's changes in trees with write-back are committed.
-func (f *FS) commitDeferred(ctx context.Context) error {
-	if log := f.flusher; log != nil {
-		return log.Flush(ctx)
-	}
-	return nil
 }
 
 // A quotaError is the cause of a dc.OverQuota.

@@ -3,9 +3,9 @@ package datafs
 import (
 	"context"
 	"errors"
-	"iter"
 	"slices"
 
+	"missingos/fs/datafs/internal/extents"
 	"missingos/fs/datafs/internal/writes"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -18,30 +18,9 @@ import (
 func (n *inode) hasByteQuota(ctx context.Context) bool {
 	_ = n.refresh(ctx) // the change itself reports what is wrong
 	return slices.ContainsFunc(n.limits(ctx, n.attr()).Dirs(), func(dir file.Ino) bool {
-		a, err := n.fs.statAbove(ctx, dir)
+		a, err := n.fs.node.StatAbove(ctx, dir)
 		return err != nil || a.Settings.QuotaBytes > 0
 	})
-}
-
-// holes yields the bounds of the holes in [from, to), as far as c covers that.
-func holes(c *file.Content, from, to int64) iter.Seq2[int64, int64] {
-	return func(yield func(from, to int64) bool) {
-		at, end := from, min(to, c.To)
-		gap := func(to int64) bool {
-			before, after := min(to, max(c.InlineOff, at)), max(at, min(c.InlineEnd(), to))
-			if len(c.Inline) == 0 {
-				before, after = to, to
-			}
-			return (at >= before || yield(at, before)) && (after >= to || yield(after, to))
-		}
-		for _, e := range c.Extents {
-			if !gap(min(e.Off, end)) {
-				return
-			}
-			at = max(at, e.End())
-		}
-		gap(end)
-	}
 }
 
 // fillHoles fills the holes of [off, end). Before the format of 0.13, keepSize leaves out those beyond the file's end.
@@ -77,7 +56,7 @@ func (n *inode) fillHoles(ctx context.Context, off, end int64, keepSize bool) er
 
 // zeroPieces cuts the first holes of [off, end) into the pieces of one commit, and tells where to go on.
 func zeroPieces(c *file.Content, off, end int64) (pieces []file.Piece, next int64) {
-	for from, to := range holes(c, off, end) {
+	for from, to := range extents.Holes(c, off, end) {
 		for ; from < to; from += dc.MaxBlockBytes {
 			if len(pieces) == writes.MaxPieces {
 				return pieces, from

@@ -10,6 +10,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/extents"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -118,7 +119,7 @@ func (n *inode) exactGrowth(ctx context.Context, off, length int64) (file.Quotas
 		if err != nil {
 			return "", 0, err
 		}
-		for from, to := range holes(&c, at, end) {
+		for from, to := range extents.Holes(&c, at, end) {
 			added += to - from
 		}
 		at = c.To
@@ -133,7 +134,7 @@ func (n *inode) reserveRange(ctx context.Context, off, length int64) (reservatio
 	if !errors.Is(refusal, dc.OverQuota) && !errors.Is(refusal, dc.Denied) { // the file may have left that quota
 		return room, refusal
 	}
-	now, exact, err := n.exactGrowth(n.fs.asNode(ctx), off, length)
+	now, exact, err := n.exactGrowth(n.fs.node.AsDaemon(ctx), off, length)
 	if err != nil || now == quotas && exact == most {
 		return nil, refusal
 	}
@@ -224,11 +225,11 @@ func (f *FS) reserveRename(cancel <-chan struct{}, in *fuse.RenameIn, name, newN
 	if in.NodeId == in.Newdir && in.Flags&unix.RENAME_WHITEOUT == 0 || !f.quotas.seen.Load() {
 		return nil, fuse.OK
 	}
-	ctx, stop := f.context(cancel, &in.InHeader, quotaMoveTimeout)
+	ctx, stop := f.req.Context(cancel, &in.InHeader, quotaMoveTimeout)
 	defer stop()
 	from, to := &renameEnd{dir: file.Ino(in.NodeId), name: name}, &renameEnd{dir: file.Ino(in.Newdir), name: newName}
 	if err := f.loadRenameEnds(ctx, from, to); err != nil {
-		return nil, f.status(ctx, err)
+		return nil, f.req.Status(ctx, err)
 	}
 	room, err := f.reserveMove(ctx, from, to)
 	switch {
@@ -240,14 +241,14 @@ func (f *FS) reserveRename(cancel <-chan struct{}, in *fuse.RenameIn, name, newN
 	case in.Flags&unix.RENAME_WHITEOUT != 0:
 		room, err = room.and(f.reserve(ctx, from.dir, from.quotas, file.Amount{Files: 1}))
 	}
-	return room, f.status(ctx, err)
+	return room, f.req.Status(ctx, err)
 }
 
 // loadRenameEnds looks the names up only if their directories are in different quotas.
 func (f *FS) loadRenameEnds(ctx context.Context, from, to *renameEnd) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, f.patience())
+	ctx, cancel := context.WithTimeout(ctx, f.req.Timeout())
 	defer cancel()
-	if err := f.admit(ctx); err != nil {
+	if err := f.rights.Admit(ctx); err != nil {
 		return err
 	}
 	if from.quotas, err = f.quotasOf(ctx, from.dir); err != nil {
@@ -353,7 +354,7 @@ func (f *FS) measure(ctx context.Context, a file.Attr) (m measured, _ error) {
 	}
 	scan := f.cfg.Service.Tally(a.Ino, false)
 	defer scan.Close()
-	t, err := scan.Run(f.asNode(ctx))
+	t, err := scan.Run(f.node.AsDaemon(ctx))
 	if err == nil && t.Unlisted > 0 {
 		err = dc.Errorf(dc.CrossDevice, "rename", "", "the tree cannot be listed to count it for its new quota")
 	}
@@ -384,7 +385,7 @@ func (f *FS) refreshWriters(ctx context.Context) {
 	f.mu.Lock()
 	open := slices.Collect(maps.Values(f.inodes))
 	f.mu.Unlock()
-	ctx, cancel := context.WithTimeout(f.asNode(ctx), quotaSettleWait)
+	ctx, cancel := context.WithTimeout(f.node.AsDaemon(ctx), quotaSettleWait)
 	defer cancel()
 	for _, n := range open {
 		if file.Claim(n.inUse.Load())&file.ClaimWrite != 0 {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"missingos/fs/datafs/internal/fuseattr"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -20,7 +21,7 @@ const nestingScanTimeout = 2 * time.Second
 // awaitCounted waits until quotas include all files of their trees, and no others. The count passes from group to
 // group, so one reading can miss it.
 func (f *FS) awaitCounted(ctx context.Context, dirs ...file.Ino) (err error) {
-	if err := f.commitDeferred(ctx); err != nil {
+	if err := f.node.CommitDeferred(ctx); err != nil {
 		return err
 	}
 	for _, dir := range dirs {
@@ -82,7 +83,7 @@ func (f *FS) checkNesting(ctx context.Context, dir file.Attr, change file.Settin
 
 // usageNow reads a quota's usage, which includes what this node has deferred.
 func (f *FS) usageNow(ctx context.Context, dir file.Ino) (file.QuotaUsage, error) {
-	if err := f.commitDeferred(ctx); err != nil {
+	if err := f.node.CommitDeferred(ctx); err != nil {
 		return file.QuotaUsage{}, err
 	}
 	return f.quotaUsage(ctx, dir, dir, file.QuotaUsage{})
@@ -100,8 +101,8 @@ func (f *FS) showQuotas(ctx context.Context, ino file.Ino, out *fuse.StatfsOut) 
 			return
 		}
 		free := u.Limit.Minus(u.Used())
-		if blocks := uint64(free.Bytes) / blockBytes; u.Limit.Bytes > 0 && (!limited || blocks <= out.Bfree) {
-			out.Blocks, limited = (uint64(u.Limit.Bytes)+blockBytes-1)/blockBytes, true
+		if blocks := uint64(free.Bytes) / fuseattr.BlockBytes; u.Limit.Bytes > 0 && (!limited || blocks <= out.Bfree) {
+			out.Blocks, limited = (uint64(u.Limit.Bytes)+fuseattr.BlockBytes-1)/fuseattr.BlockBytes, true
 			out.Bfree, out.Bavail = blocks, min(blocks, clusterFree)
 		}
 		if u.Limit.Files > 0 && uint64(free.Files) <= out.Ffree {
@@ -121,7 +122,7 @@ type quotaTallier struct {
 func (q *quotaTallier) Run(ctx context.Context) (_ file.Tally, err error) {
 	bounded, cancel := context.WithTimeout(ctx, dc.OpTimeout)
 	defer cancel()
-	if err := q.fs.permit(bounded, file.Access{Ino: q.dir, Name: ".", Want: file.MayRead, Subtree: true}); err != nil {
+	if err := q.fs.rights.Permit(bounded, file.Access{Ino: q.dir, Name: ".", Want: file.MayRead, Subtree: true}); err != nil {
 		return file.Tally{}, err
 	}
 	if q.usage, err = q.fs.usageNow(bounded, q.dir); err != nil {

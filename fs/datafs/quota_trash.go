@@ -49,7 +49,7 @@ func (f *FS) limitsOf(ctx context.Context, a file.Attr, before file.Quotas) file
 	if !trash.IsTrash {
 		return a.Quotas
 	}
-	top, _ := f.statAbove(ctx, trash.Parent) // without an answer, the earlier quotas have to do
+	top, _ := f.node.StatAbove(ctx, trash.Parent) // without an answer, the earlier quotas have to do
 	return a.Quotas.With(before).With(top.Quotas)
 }
 

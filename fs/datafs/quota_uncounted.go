@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"missingos/fs/datafs/internal/service"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -16,7 +17,7 @@ var errNameInTrash = dc.Errorf(dc.NotOwner, "", "",
 // isTrashed tells whether a directory is a trash or lies in one. It says no if the directories above do not answer
 // soon, since new files must not depend on their groups.
 func (f *FS) isTrashed(ctx context.Context, dir file.Ino) bool {
-	if !f.trash.seen.Load() || time.Since(timeOf(f.trash.silent.Load())) < failureRecent {
+	if !f.trash.seen.Load() || time.Since(timeOf(f.trash.silent.Load())) < service.FailureRecent {
 		return false
 	}
 	soon, cancel := context.WithTimeout(ctx, aboveTimeout)
@@ -34,7 +35,7 @@ func (f *FS) checkQuotaDepth(ctx context.Context, ino file.Ino, quotas []file.In
 	if len(quotas) < file.MaxNestedQuotas {
 		return nil
 	}
-	for a, err := range file.Climb(ino, func(ino file.Ino) (file.Attr, error) { return f.statAbove(ctx, ino) }) {
+	for a, err := range file.Climb(ino, func(ino file.Ino) (file.Attr, error) { return f.node.StatAbove(ctx, ino) }) {
 		if err != nil || a.Quotas.Has(a.Ino) {
 			return err
 		}

@@ -40,7 +40,7 @@ func (f *FS) FillingQuotas(ctx context.Context, percent int64, report func(name 
 	f.quotas.mu.Unlock()
 	slices.SortFunc(likely, func(a, b *quotaAccount) int { return cmp.Compare(a.dir, b.dir) })
 	for _, a := range likely[:min(len(likely), maxWatchedQuotas)] {
-		a.watchAgain(f.asNode(ctx))
+		a.watchAgain(f.node.AsDaemon(ctx))
 		u := a.watch.usage
 		filling := fills(u.Limit, u.Used())
 		if filling {

@@ -107,17 +107,17 @@ func (h *handle) awaitReservation(ctx context.Context, op string) error {
 // overwrites a database whose header it cannot read.
 func (h *handle) admitMapping(cancel <-chan struct{}, in *fuse.ReadIn) fuse.Status {
 	f := h.view
-	ctx, stop, err := f.through(h.by, cancel, &in.InHeader, lockTimeout)
+	ctx, stop, err := f.req.Through(h.by, cancel, &in.InHeader, lockTimeout)
 	defer stop()
 	if err != nil {
-		return f.status(ctx, err)
+		return f.req.Status(ctx, err)
 	}
 	maps, known := mapsShared(ctx, in.Pid, h.inode.ino, true)
 	if !maps && (known || *h.inode.keeper.Load() == dbindex.MutexTDB) { // a later store is refused at its write-back
 		h.reserveSoon(ctx)
 		return fuse.OK
 	}
-	return f.status(ctx, h.awaitReservation(ctx, "mmap"))
+	return f.req.Status(ctx, h.awaitReservation(ctx, "mmap"))
 }
 
 // admitLock follows the grant of l. tdb locks its first byte before it reads the file, and reports a failure of that.
@@ -199,7 +199,7 @@ func (n *inode) tendReservation() {
 		if by == nil {
 			return
 		}
-		ctx, _ = n.asUser(n.fs.asNode(ctx))
+		ctx, _ = n.asUser(n.fs.node.AsDaemon(ctx))
 		if errors.Is(locks.Lock(ctx, n.reservation(), false), dc.Again) {
 			n.reservedBy.Store(nil)
 			by.failMappers(n)

@@ -7,11 +7,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/datafs/internal/dbindex"
+	"missingos/fs/datafs/internal/listing"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
@@ -158,7 +158,7 @@ func (n *inode) resume(s savedFile) {
 
 func (f *FS) resumeHandle(n *inode, s savedHandle) *handle {
 	h := &handle{
-		inode: n, number: s.Number, by: f.resumeOpener(s.By), flags: s.Flags, lossesAdded: s.Losses,
+		inode: n, number: s.Number, by: f.req.ResumeOpener(s.By), flags: s.Flags, lossesAdded: s.Losses,
 		losses: n.lossesSoFar(), task: f.task.Load(), attempt: s.Task.id(),
 	}
 	if fence := s.Fence.fence(); !fence.IsZero() {
@@ -197,20 +197,11 @@ func (f *FS) resumeHandle(n *inode, s savedHandle) *handle {
 	return h
 }
 
-// resumeOpener leaves the check of the open to the first request.
-func (f *FS) resumeOpener(s savedOpener) *opener {
-	ctx, stop := f.door.ResumeContext(s.SavedOpener, dc.OpTimeout)
-	defer stop()
-	header := fuse.InHeader{Caller: fuse.Caller{Owner: fuse.Owner{Uid: s.UID, Gid: s.GID}, Pid: s.Thread}}
-	o, _ := f.newOpener(ctx, &header, file.Access{Snapshot: s.Snapshot, Ino: s.Ino, Want: s.Want}) // so it cannot fail
-	return o
-}
-
 func (f *FS) resumeDirs(service Resumer, saved *savedState) {
 	cached := map[file.Ino]int{}
 	for _, s := range saved.Dirs {
 		service.Opened(s.Ino)
-		d := f.resumeDir(s)
+		d := &dirHandle{Dir: listing.Resume(f.req, s), revived: s.Cached}
 		f.mu.Lock()
 		f.dirs[s.Number] = d
 		f.mu.Unlock()
@@ -220,13 +211,6 @@ func (f *FS) resumeDirs(service Resumer, saved *savedState) {
 	}
 	if saved.AllDirs {
 		f.kernel.ResumeHandles(cached)
-	}
-}
-
-func (f *FS) resumeDir(s savedDir) *dirHandle {
-	return &dirHandle{
-		ino: s.Ino, parent: s.Parent, root: s.Root, by: f.resumeOpener(s.By), revived: s.Cached,
-		positions: positions{sparse: convertNames[string](s.Sparse), names: convertNames[string](s.Names)},
 	}
 }
 
@@ -267,10 +251,10 @@ func (f *FS) loadAll(handles []resumedHandle) {
 
 // load gets the claims and the content of a resumed file, and finds out what has changed while nobody had claimed it.
 func (h *handle) load() error {
-	n, f, header := h.inode, h.view, h.by.header
+	n, f, header := h.inode, h.view, h.by.Header()
 	op, stop := h.by.Cleanup(&header)
 	defer stop()
-	ctx, cancel := context.WithCancel(f.withGroups(op))
+	ctx, cancel := context.WithCancel(f.req.WithGroups(op))
 	defer cancel()
 	defer context.AfterFunc(f.life, cancel)()
 	select {

@@ -6,6 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/request"
 	"missingos/fs/datafs/internal/twins"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
@@ -72,7 +73,7 @@ func (h *handle) resumePages(s savedHandle, of savedFile, first bool) {
 		}
 	}
 	n.mu.Lock()
-	if !f.guest && (s.Paging || h.isCached() || s.Flags&fmodeExec != 0 || h.pageUse().Maps) {
+	if !f.guest && (s.Paging || h.isCached() || s.Flags&request.OpenExec != 0 || h.pageUse().Maps) {
 		n.inheritPagesLocked(h.pages, of.Paged)
 		n.recordPagesLocked()
 	}

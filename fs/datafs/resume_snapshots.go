@@ -1,6 +1,10 @@
 package datafs
 
-import "missingos/srv/dc/file"
+import (
+	"missingos/fs/datafs/internal/listing"
+	"missingos/fs/datafs/internal/request"
+	"missingos/srv/dc/file"
+)
 
 // maxSavedNodes is how many files of snapshots the next daemon is told of, beside directories and open files. The
 // kernel looks the others up again by their paths.
@@ -9,7 +13,7 @@ const maxSavedNodes = 16_384
 type savedSnapshots struct {
 	Nodes []savedSnapshotNode `json:",omitempty"`
 	Files []savedSnapshotFile `json:",omitempty"`
-	Dirs  []savedDir          `json:",omitempty"`
+	Dirs  []listing.SavedDir  `json:",omitempty"`
 }
 
 type savedSnapshotNode struct {
@@ -23,7 +27,7 @@ type savedSnapshotNode struct {
 // A savedSnapshotFile is open. Its opener names the file.
 type savedSnapshotFile struct {
 	Number uint64
-	By     savedOpener
+	By     request.SavedOpener
 }
 
 func (n *snapshotNode) save(id uint64) savedSnapshotNode {
@@ -38,10 +42,10 @@ func (s *snapshotFS) save() (saved savedSnapshots) {
 	open := map[snapshotFile]bool{}
 	for number, h := range s.files {
 		open[h.snapshotFile] = true
-		saved.Files = append(saved.Files, savedSnapshotFile{number, h.by.save()})
+		saved.Files = append(saved.Files, savedSnapshotFile{number, h.by.Describe()})
 	}
 	for number, d := range s.dirs {
-		saved.Dirs = append(saved.Dirs, d.save(number))
+		saved.Dirs = append(saved.Dirs, d.Save(number, false))
 	}
 	for id, n := range s.nodes {
 		if n.attr.IsDir() || open[n.snapshotFile] || len(saved.Nodes) < maxSavedNodes {
@@ -55,7 +59,7 @@ func (s *snapshotFS) save() (saved savedSnapshots) {
 func (s *snapshotFS) recordLocked(number, id uint64, n *snapshotNode, h *snapshotHandle) {
 	if records := s.fs.ownRecords(); records != nil {
 		putRecord(records, number, savedState{Snapshots: savedSnapshots{
-			Nodes: []savedSnapshotNode{n.save(id)}, Files: []savedSnapshotFile{{number, h.by.save()}},
+			Nodes: []savedSnapshotNode{n.save(id)}, Files: []savedSnapshotFile{{number, h.by.Describe()}},
 		}})
 	}
 }
@@ -71,11 +75,11 @@ func (s *snapshotFS) resume(saved savedSnapshots) {
 	}
 	for _, h := range saved.Files {
 		s.files[h.Number] = &snapshotHandle{
-			snapshotFile: snapshotFile{h.By.Snapshot, h.By.Ino}, by: s.fs.resumeOpener(h.By),
+			snapshotFile: snapshotFile{h.By.Snapshot, h.By.Ino}, by: s.fs.req.ResumeOpener(h.By),
 			reader: s.service.InSnapshot(h.By.Snapshot),
 		}
 	}
 	for _, d := range saved.Dirs {
-		s.dirs[d.Number] = s.fs.resumeDir(d)
+		s.dirs[d.Number] = &dirHandle{Dir: listing.Resume(s.fs.req, d)}
 	}
 }

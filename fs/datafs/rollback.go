@@ -18,7 +18,7 @@ func (f *FS) rollBack(ctx context.Context, dir file.Ino, args []string) error {
 	if err != nil {
 		return err
 	}
-	cloner := f.cloner
+	cloner := f.node.TreeCloner
 	if cloner == nil {
 		return dc.Errorf(dc.Unsupported, "rollback", "", "the service has no clones")
 	}

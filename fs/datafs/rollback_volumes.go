@@ -31,7 +31,7 @@ func (f *FS) withoutHolders(ctx context.Context, dir file.Ino, change func(conte
 	if f.cfg.Volumes == nil {
 		return change(ctx)
 	}
-	path, err := f.newAncestry().path(ctx, dir)
+	path, err := f.node.NewAncestry().Path(ctx, dir)
 	if err != nil {
 		return dc.Wrap(err, "rollback", "")
 	}
@@ -57,7 +57,7 @@ func (f *FS) withoutHolders(ctx context.Context, dir file.Ino, change func(conte
 // not read. The locks are shared, so that those of a crashed daemon do not delay the next attempt.
 func (f *FS) lockForRollback(ctx context.Context, path []file.Ino) (held []file.Lock, _ error) {
 	who, _ := dc.PrincipalOf(ctx)
-	ctx, cancel := context.WithTimeout(f.asNode(ctx), file.LockPatience)
+	ctx, cancel := context.WithTimeout(f.node.AsDaemon(ctx), file.LockPatience)
 	defer cancel()
 	owner, at := rand.Uint64(), uint64(byteRollbackHere)
 	for _, dir := range path {
@@ -73,7 +73,7 @@ func (f *FS) lockForRollback(ctx context.Context, path []file.Ino) (held []file.
 }
 
 func (f *FS) unlockAll(ctx context.Context, locks []file.Lock) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(f.asNode(ctx)), dc.OpTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(f.node.AsDaemon(ctx)), dc.OpTimeout)
 	defer cancel()
 	for _, l := range locks {
 		_ = f.cfg.Service.Unlock(ctx, l) // only a part of a range can fail
@@ -82,18 +82,18 @@ func (f *FS) unlockAll(ctx context.Context, locks []file.Lock) {
 
 // checkHolders returns dc.Busy if a task other than the caller holds a directory of path, or something below the first.
 func (f *FS) checkHolders(ctx context.Context, path []file.Ino) error {
-	bounded, cancel := context.WithTimeout(f.asNode(ctx), dc.OpTimeout)
+	bounded, cancel := context.WithTimeout(f.node.AsDaemon(ctx), dc.OpTimeout)
 	defer cancel()
 	held, err := f.cfg.Volumes.HeldVolumes(bounded)
 	if err != nil {
 		return dc.Wrap(err, "list the exclusive volumes", "")
 	}
-	parents := f.newAncestry()
+	parents := f.node.NewAncestry()
 	for _, v := range held {
 		if dc.FenceOf(ctx) == work.TaskFence(v.Job, v.Task, v.Fence) {
 			continue
 		}
-		above, err := parents.path(ctx, file.Ino(v.Ino)) // it may have moved since it was recorded
+		above, err := parents.Path(ctx, file.Ino(v.Ino)) // it may have moved since it was recorded
 		if err != nil && !errors.Is(err, dc.Denied) {    // a worker's user can reach all that they can roll back
 			return err
 		}
@@ -126,7 +126,7 @@ func (f Files) RollingBack(ctx context.Context, v *work.Volume) (bool, error) {
 		probes = append(probes, file.Lock{Ino: file.Ino(v.Ino), End: byteRollbackBelow, Exclusive: true})
 	}
 	for _, l := range probes {
-		if _, found, err := f.fs.cfg.Service.Conflict(f.fs.asNode(ctx), l); found || err != nil {
+		if _, found, err := f.fs.cfg.Service.Conflict(f.fs.node.AsDaemon(ctx), l); found || err != nil {
 			return found, err
 		}
 	}

@@ -1,74 +1,79 @@
 package datafs
 
 import (
-	"context"
-	"time"
-
-	"missingos/srv/dc"
+	"missingos/fs/datafs/internal/permit"
+	"missingos/fs/datafs/internal/service"
 	"missingos/srv/dc/file"
 )
 
-// Names is the namespace and the attributes. client.Data is one.
-type Names interface {
-	Lookup(ctx context.Context, dir file.Ino, name string) (file.Attr, error)
-	Stat(ctx context.Context, ino file.Ino, access uint32) (file.Attr, error)
-	List(ctx context.Context, dir file.Ino, after string, limit int) ([]file.Entry, error)
-	Readlink(ctx context.Context, ino file.Ino) ([]byte, error)
-	Make(ctx context.Context, m file.Make) (a file.Attr, existed bool, err error)
-	Link(ctx context.Context, ino, dir file.Ino, name string) (file.Attr, error)
-	Unlink(ctx context.Context, dir file.Ino, name string, rmdir bool) (gone file.Ino, err error)
-	RemoveTree(ctx context.Context, dir file.Ino, name string) (gone file.Ino, err error)
-	Rename(ctx context.Context, dir file.Ino, name string, newDir file.Ino, newName string, flags uint32) (gone file.Ino, err error)
-	SetAttr(ctx context.Context, ino file.Ino, a file.SetAttr) (file.Attr, error)
-	Xattr(ctx context.Context, ino file.Ino, name string) ([]byte, error)
-	Xattrs(ctx context.Context, ino file.Ino) ([]string, error)
-	SetXattr(ctx context.Context, ino file.Ino, name string, value []byte, flags uint32) error
-	RemoveXattr(ctx context.Context, ino file.Ino, name string) error
-	Space(ctx context.Context) (file.Space, error)
-	Tally(dir file.Ino, plain bool) file.Tallier
+// These released names stand for interfaces that the parts of the package share.
+type (
+	// Service is the cluster filesystem as a node reaches it. It has all of the following four. client.Data is one.
+	Service = service.Service
+	// Names is the namespace and the attributes.
+	Names = service.Names
+	// Content is what files hold.
+	Content = service.Content
+	// Locker is flock and fcntl locks across nodes.
+	Locker = service.Locker
+	// Leases tells what may be kept outside the service, without asking anybody.
+	Leases = service.Leases
+
+	// A Configurer is a [Service] that keeps the settings of directory trees.
+	Configurer = service.Configurer
+	// Moves is a [Service] that tells of directories that other nodes rename.
+	Moves = service.Moves
+	// Permits is a [Service] that judges uses of inodes, whose paths only the leaders know.
+	Permits = service.Permits
+	// QuotaReader is a [Service] that has quotas.
+	QuotaReader = service.QuotaReader
+	// A Snapshotter is a [Service] that keeps the snapshots of directory trees.
+	Snapshotter = service.Snapshotter
+	// A TrashFinder is a [Service] that may know that no directory has a trash.
+	TrashFinder = service.TrashFinder
+	// A TreeCloner is a [Service] that copies trees without copying their blocks.
+	TreeCloner = service.TreeCloner
+	// A Watcher is a [Service] that follows the changes below directories.
+	Watcher = service.Watcher
+
+	// Auth is this node's copy of the policy and of its logins. cache.Cache is one.
+	Auth = permit.Auth
+)
+
+// features are like [service.Features], but only this package uses them.
+type features struct {
+	claims     Claims
+	extents    extentChecker
+	failures   failureLister
+	holders    holderChecker
+	inliner    Inliner
+	lockLister lockLister
+	opens      openCounter
+	othersLog  othersLog
+	replicator Replicator
+	resumer    Resumer
+	writeLog   WriteLog
+	writeback  Writeback
 }
 
-// Content is what files hold. client.Data is one.
-type Content interface {
-	Open(ctx context.Context, ino file.Ino, access uint32) (file.Content, error)
-	Closed(ino file.Ino)
-	Report(ctx context.Context) error
-	Content(ctx context.Context, ino file.Ino, from int64) (file.Content, error)
-	Near(ctx context.Context, ino file.Ino, from int64) (file.Content, error)
-	Commit(ctx context.Context, c file.Commit) (file.Attr, error)
-	CommitTimes(ctx context.Context, c file.Commit, a file.SetAttr) (_ file.Attr, set bool, err error)
-	Append(ctx context.Context, a file.Append) (at file.Attr, off int64, err error)
-	Clone(ctx context.Context, c file.Clone) (n int64, to file.Attr, err error)
-	WriteBlock(ctx context.Context, ino file.Ino, data []byte) (file.Location, error)
-	WriteDurable(ctx context.Context, ino file.Ino, data []byte) (file.Location, error)
-	MakeDurable(ctx context.Context, ino file.Ino, l file.Location, data []byte) (file.Location, error)
-	DiscardBlocks(ctx context.Context, blocks []file.Location)
-	ReadBlock(ctx context.Context, ino file.Ino, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (int, error)
-	ExpectRead(id file.BlockID, off, n int64)
-	SyncBlocks(ctx context.Context, ino file.Ino, blocks []file.Location) error
-}
+type (
+	extentChecker interface{ Outdated(file.Extent) bool }
+	failureLister interface{ FailedInodes() []file.Ino }
+	openCounter   interface{ Opened(file.Ino) }
+)
 
-// Locker is flock and fcntl locks across nodes. client.Data is one.
-type Locker interface {
-	Lock(ctx context.Context, l file.Lock, wait bool) error
-	Unlock(ctx context.Context, l file.Lock) error
-	Holds(l file.Lock) bool
-	Conflict(ctx context.Context, l file.Lock) (_ file.Lock, found bool, err error)
-	UnderLocks(ctx context.Context, ino file.Ino) (_ context.Context, lost bool)
-	Locks(ctx context.Context) ([]file.ListedLock, error)
-}
-
-// Leases tells what may be kept outside the service, without asking anybody. client.Data is one.
-type Leases interface {
-	Leased(ino file.Ino) (a file.Attr, left time.Duration)
-	LeasedName(dir file.Ino, name string) (ino file.Ino, left time.Duration)
-	SetKeeper(k file.Keeper)
-}
-
-// Service is all four.
-type Service interface {
-	Names
-	Content
-	Locker
-	Leases
+func featuresOf(s Service) (f features) {
+	f.claims, _ = s.(Claims)
+	f.extents, _ = s.(extentChecker)
+	f.failures, _ = s.(failureLister)
+	f.holders, _ = s.(holderChecker)
+	f.inliner, _ = s.(Inliner)
+	f.lockLister, _ = s.(lockLister)
+	f.opens, _ = s.(openCounter)
+	f.othersLog, _ = s.(othersLog)
+	f.replicator, _ = s.(Replicator)
+	f.resumer, _ = s.(Resumer)
+	f.writeLog, _ = s.(WriteLog)
+	f.writeback, _ = s.(Writeback)
+	return f
 }

@@ -10,11 +10,6 @@ import (
 	"missingos/srv/dc/file"
 )
 
-// A Configurer keeps the settings of directory trees. client.Data is one.
-type Configurer interface {
-	Configure(ctx context.Context, dir file.Ino, s file.Settings) error
-}
-
 // A setting is a command of a directory's ctl file that changes its file.Settings.
 type setting struct {
 	name, usage string
@@ -41,7 +36,7 @@ func (s setting) set(f *FS, ctx context.Context, dir file.Ino, args []string) er
 }
 
 func (f *FS) configure(ctx context.Context, dir file.Ino, change file.Settings) error {
-	service := f.configurer
+	service := f.node.Configurer
 	if service == nil {
 		return dc.Errorf(dc.Unsupported, "configure", "", "the service has no settings")
 	}

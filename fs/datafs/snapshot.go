@@ -11,15 +11,6 @@ import (
 	"missingos/srv/dc/retry"
 )
 
-// A Snapshotter keeps the snapshots of directory trees. client.Data is one.
-type Snapshotter interface {
-	TakeSnapshot(ctx context.Context, s file.Snapshot) (file.Snapshot, error)
-	DropSnapshot(ctx context.Context, dir file.Ino, name string) error
-	Snapshots(ctx context.Context, dir file.Ino) ([]file.Snapshot, error)
-	FindSnapshot(ctx context.Context, dir file.Ino, name string) (file.Snapshot, error)
-	InSnapshot(id file.SnapshotID) file.SnapshotReader
-}
-
 // publishDirty publishes what has been written on this node, so that a snapshot or a clone has it.
 func (f *FS) publishDirty(ctx context.Context) error {
 	f.recallAllStores(ctx)
@@ -36,7 +27,7 @@ func (f *FS) takeSnapshot(ctx context.Context, dir file.Ino, args []string) erro
 	if err != nil {
 		return err
 	}
-	if disks := f.diskSyncer; disks != nil {
+	if disks := f.node.DiskSyncer; disks != nil {
 		if err := disks.SyncDisks(ctx, dir); err != nil {
 			return err
 		}
@@ -84,7 +75,7 @@ func (f *FS) afterDeferred(ctx context.Context, dir file.Ino) error {
 }
 
 func (f *FS) snapshotArgs(args []string) (_ Snapshotter, name string, err error) {
-	service := f.snapshotter
+	service := f.node.Snapshotter
 	if service == nil {
 		return nil, "", dc.Errorf(dc.Unsupported, "snapshot", "", "the service has no snapshots")
 	}

@@ -8,6 +8,8 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/extents"
+	"missingos/fs/datafs/internal/request"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -17,7 +19,7 @@ const staleStatus = fuse.Status(unix.ESTALE)
 // A snapshotHandle is an open file of a snapshot.
 type snapshotHandle struct {
 	snapshotFile
-	by      *opener
+	by      *request.Opener
 	reader  file.SnapshotReader
 	readers readers
 	page    atomic.Pointer[file.Content] // the extents that were fetched last
@@ -29,14 +31,14 @@ func (s *snapshotFS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Ope
 	}
 	return s.on(cancel, &in.InHeader, func(ctx context.Context, n *snapshotNode) (err error) {
 		h := &snapshotHandle{snapshotFile: n.snapshotFile, reader: s.service.InSnapshot(n.snapshot)}
-		if h.by, err = s.fs.newOpener(ctx, &in.InHeader, n.access(file.Rights(access(in.Flags)))); err != nil {
+		if h.by, err = s.fs.req.NewOpener(ctx, &in.InHeader, n.access(file.Rights(request.Access(in.Flags)))); err != nil {
 			return err
 		}
 		if _, err := h.contentAt(ctx, 0); err != nil {
 			return err
 		}
 		out.Fh, out.OpenFlags = s.nextHandle(), fuse.FOPEN_KEEP_CACHE|fuse.FOPEN_NOFLUSH
-		if in.Flags&fmodeExec == 0 && s.fs.mapsDirect.Load() { // so that every read is checked, as for a live file
+		if in.Flags&request.OpenExec == 0 && s.fs.mapsDirect.Load() { // so that every read is checked, as for a live file
 			out.OpenFlags |= fuse.FOPEN_DIRECT_IO
 		}
 		s.mu.Lock()
@@ -64,7 +66,7 @@ func (s *snapshotFS) onHandle(
 	if h == nil {
 		return staleStatus
 	}
-	ctx, stop, err := s.fs.beginOn(h.by, cancel, in)
+	ctx, stop, err := s.fs.req.BeginOn(h.by, cancel, in)
 	defer stop()
 	ctx = file.WithSnapshot(ctx, h.snapshot)
 	if err == nil && h.page.Load() == nil { // an earlier daemon has opened it
@@ -73,7 +75,7 @@ func (s *snapshotFS) onHandle(
 	if err == nil {
 		err = do(ctx, h)
 	}
-	return s.fs.status(ctx, err)
+	return s.fs.req.Status(ctx, err)
 }
 
 func (s *snapshotFS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
@@ -90,7 +92,7 @@ func (s *snapshotFS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (
 
 func (s *snapshotFS) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.LseekOut) fuse.Status {
 	return s.onHandle(cancel, &in.InHeader, in.Fh, func(ctx context.Context, h *snapshotHandle) error {
-		off, err := seekIn(ctx, h.ino, h.contentAt, int64(in.Offset), in.Whence == unix.SEEK_DATA)
+		off, err := extents.Seek(ctx, h.ino, h.contentAt, int64(in.Offset), in.Whence == unix.SEEK_DATA)
 		out.Offset = uint64(off)
 		return err
 	})

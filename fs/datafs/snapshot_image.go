@@ -26,8 +26,8 @@ type SnapshotImage struct {
 // OpenSnapshotImage opens an image that [Files.SnapshotVolume] has found. A full member is refused an untrusted one.
 func (f Files) OpenSnapshotImage(ctx context.Context, ino file.Ino, id file.SnapshotID) (*SnapshotImage, error) {
 	i := &SnapshotImage{fs: f.fs}
-	i.handle.snapshotFile, i.handle.reader = snapshotFile{id, ino}, f.fs.snapshotter.InSnapshot(id)
-	a, err := i.handle.reader.Stat(f.fs.onThisNode(ctx), ino)
+	i.handle.snapshotFile, i.handle.reader = snapshotFile{id, ino}, f.fs.node.Snapshotter.InSnapshot(id)
+	a, err := i.handle.reader.Stat(f.fs.node.Here(ctx), ino)
 	if err != nil {
 		return nil, err
 	}
@@ -46,9 +46,9 @@ func (i *SnapshotImage) ReadAt(ctx context.Context, p []byte, off int64) error {
 	if size := i.attr.Size; off < 0 || off+int64(len(p)) > size {
 		return dc.Errorf(dc.Invalid, "", "", "%d bytes at %d are outside the image of %d bytes", len(p), off, size)
 	}
-	ctx = file.WithSnapshot(i.fs.onThisNode(ctx), i.handle.snapshot)
+	ctx = file.WithSnapshot(i.fs.node.Here(ctx), i.handle.snapshot)
 	if !i.fs.cfg.Worker { // each task was checked when it started, and the kernel serves most reads unchecked anyway
-		ctx = i.fs.asNode(ctx)
+		ctx = i.fs.node.AsDaemon(ctx)
 	}
 	for len(p) > 0 {
 		c, err := i.pageAt(ctx, off)

@@ -4,12 +4,13 @@ import (
 	"context"
 	"slices"
 
+	"missingos/fs/datafs/internal/service"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
 // maxSnapshotNames is how many names in snapshots a connection remembers. With more it starts again.
-const maxSnapshotNames = 8 * dirPage
+const maxSnapshotNames = 8 * service.DirPage
 
 // A snapshotName always names the same file. For the name of a snapshot that takes the version of its live directory,
 // which grows before a drop returns.
@@ -38,7 +39,7 @@ func (s *snapshotFS) find(ctx context.Context, dir *snapshotNode, name string) (
 	s.mu.Lock()
 	e, known := s.names[key]
 	s.mu.Unlock()
-	if who, _ := dc.PrincipalOf(ctx); known && !s.fs.restricted(who) {
+	if who, _ := dc.PrincipalOf(ctx); known && !s.fs.rights.Restricted(who) {
 		return e, nil
 	}
 	if e, err = s.ask(ctx, dir, name); err == nil {

@@ -10,6 +10,8 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"missingos/fs/datafs/internal/fuseattr"
+	"missingos/fs/datafs/internal/listing"
 	"missingos/srv/dc/file"
 )
 
@@ -77,7 +79,7 @@ type snapshotNode struct {
 }
 
 func newSnapshotFS(f *FS) *snapshotFS {
-	service := f.snapshotter
+	service := f.node.Snapshotter
 	return &snapshotFS{
 		readOnlyFS: readOnlyFS{fuse.NewDefaultRawFileSystem()}, fs: f, service: service,
 		nodes: map[uint64]*snapshotNode{}, files: map[uint64]*snapshotHandle{}, dirs: map[uint64]*dirHandle{},
@@ -94,10 +96,10 @@ func (s *snapshotFS) lookupTop(cancel <-chan struct{}, h *fuse.InHeader, dir fil
 	if s.service == nil {
 		return fuse.ENOENT
 	}
-	ctx, stop, err := s.fs.begin(cancel, h)
+	ctx, stop, err := s.fs.req.Begin(cancel, h)
 	defer stop()
 	if err != nil {
-		return s.fs.status(ctx, err)
+		return s.fs.req.Status(ctx, err)
 	}
 	a, err := s.fs.cfg.Service.Stat(ctx, dir, 0)
 	if err == nil {
@@ -105,7 +107,7 @@ func (s *snapshotFS) lookupTop(cancel <-chan struct{}, h *fuse.InHeader, dir fil
 		top.Atime, top.Mtime, top.Ctime = a.Btime, a.Btime, a.Btime
 		s.enter(snapshotEntry{attr: top}, file.Ino(h.NodeId), out)
 	}
-	return s.fs.status(ctx, err)
+	return s.fs.req.Status(ctx, err)
 }
 
 // enter tells the kernel of a file. Each snapshot has its own node for it.
@@ -123,7 +125,7 @@ func (s *snapshotFS) enter(e snapshotEntry, parent file.Ino, out *fuse.EntryOut)
 		n.lookups += known.lookups
 	}
 	s.nodes[id] = n
-	s.fs.fillEntry(out, a)
+	fuseattr.FillEntry(s.fs.door.Guest(), out, a)
 	out.NodeId = id
 	out.SetAttrTimeout(snapshotTTL)
 }
@@ -153,12 +155,12 @@ func (s *snapshotFS) on(
 	if n == nil {
 		return staleStatus
 	}
-	ctx, stop, err := s.fs.begin(cancel, h)
+	ctx, stop, err := s.fs.req.Begin(cancel, h)
 	defer stop()
 	if err == nil {
 		err = do(ctx, n)
 	}
-	return s.fs.status(ctx, err)
+	return s.fs.req.Status(ctx, err)
 }
 
 func (s *snapshotFS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
@@ -179,7 +181,7 @@ func (s *snapshotFS) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.At
 	if n == nil {
 		return staleStatus
 	}
-	s.fs.fillAttr(&out.Attr, &n.attr)
+	fuseattr.Fill(s.fs.door.Guest(), &out.Attr, &n.attr)
 	out.SetTimeout(snapshotTTL)
 	return fuse.OK
 }
@@ -193,7 +195,7 @@ func (s *snapshotFS) Readlink(cancel <-chan struct{}, h *fuse.InHeader) (target 
 }
 
 func (s *snapshotFS) GetXAttr(cancel <-chan struct{}, h *fuse.InHeader, name string, dst []byte) (uint32, fuse.Status) {
-	acl := strings.HasPrefix(name, systemACL)
+	acl := strings.HasPrefix(name, fuseattr.ACLPrefix)
 	if n := s.node(h.NodeId); n != nil && (acl && !n.attr.ACL || !acl && !n.attr.Xattrs) {
 		return 0, fuse.ENODATA
 	}
@@ -205,7 +207,7 @@ func (s *snapshotFS) GetXAttr(cancel <-chan struct{}, h *fuse.InHeader, name str
 	if st != fuse.OK {
 		return 0, st
 	}
-	return fit(dst, value)
+	return fuseattr.Fit(dst, value)
 }
 
 func (s *snapshotFS) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dst []byte) (uint32, fuse.Status) {
@@ -219,13 +221,13 @@ func (s *snapshotFS) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dst []b
 	if st != fuse.OK {
 		return 0, st
 	}
-	return fitNames(dst, names)
+	return fuseattr.FitNames(dst, names)
 }
 
 // OpenDir shows the names of snapshots to those who may list their directory.
 func (s *snapshotFS) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
 	return s.on(cancel, &in.InHeader, func(ctx context.Context, n *snapshotNode) error {
-		by, err := s.fs.newOpener(ctx, &in.InHeader, n.access(file.MayRead))
+		by, err := s.fs.req.NewOpener(ctx, &in.InHeader, n.access(file.MayRead))
 		if err == nil && n.snapshot == 0 {
 			_, err = s.fs.cfg.Service.Stat(ctx, n.ino, fuse.R_OK)
 		}
@@ -235,7 +237,7 @@ func (s *snapshotFS) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.
 		out.Fh = s.nextHandle()
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.dirs[out.Fh] = &dirHandle{ino: n.attr.Ino, parent: n.attr.Parent, by: by, root: n.ino == file.Root}
+		s.dirs[out.Fh] = &dirHandle{Dir: listing.Open(n.attr, n.ino == file.Root, by, nil)}
 		return nil
 	})
 }
@@ -254,14 +256,14 @@ func (s *snapshotFS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.
 	if d == nil || n == nil {
 		return staleStatus
 	}
-	ctx, stop, err := s.fs.beginOn(d.by, cancel, &in.InHeader)
+	ctx, stop, err := s.fs.req.BeginOn(d.Opener(), cancel, &in.InHeader)
 	defer stop()
 	if err == nil {
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		err = d.read(ctx, snapshotLister{s, n}, in.Offset, out)
+		err = d.Read(ctx, snapshotLister{s, n}, in.Offset, out)
 	}
-	return s.fs.status(ctx, err)
+	return s.fs.req.Status(ctx, err)
 }
 
 func (s *snapshotFS) ReleaseDir(in *fuse.ReleaseIn) {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"missingos/fs/datafs/internal/service"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/pathname"
@@ -17,7 +18,7 @@ import (
 // SnapshotVolume finds the image of a disk in a snapshot (docs/design/disk-snapshots.md). The caller must be allowed to
 // read it. For a task of another user, that user must.
 func (f Files) SnapshotVolume(ctx context.Context, s work.Source) (*work.Volume, error) {
-	if f.fs.snapshotter == nil {
+	if f.fs.node.Snapshotter == nil {
 		return nil, dc.Errorf(dc.Unsupported, "", "", "the service has no snapshots")
 	}
 	if err := f.fs.cfg.Formats.Check(dc.Format015); err != nil {
@@ -31,7 +32,7 @@ func (f Files) SnapshotVolume(ctx context.Context, s work.Source) (*work.Volume,
 	}
 	v := &work.Volume{
 		Ino: uint64(snapshot.Root), Dir: true, Snapshot: uint64(snapshot.ID),
-		Path: []byte(path.Join(usualPath, path.Join(found.names...), ".dc/snapshots", name, below)),
+		Path: []byte(path.Join(service.UsualPath, path.Join(found.names...), ".dc/snapshots", name, below)),
 	}
 	found, err = f.descend(ctx, found, snapshot, pathname.Names(path.Join(below, file.DiskImage)))
 	if err != nil {
@@ -42,7 +43,7 @@ func (f Files) SnapshotVolume(ctx context.Context, s work.Source) (*work.Volume,
 		return nil, dc.Errorf(dc.Invalid, "", "", "it has been replaced, and no longer leads to inode %d", s.Ino)
 	}
 	read := file.Access{Snapshot: snapshot.ID, Ino: image.Ino, Want: file.MayRead}
-	if err := cmp.Or(f.fs.permit(ctx, read), found.checkRoot(ctx, fuse.R_OK)); errors.Is(err, dc.Denied) {
+	if err := cmp.Or(f.fs.rights.Permit(ctx, read), found.checkRoot(ctx, fuse.R_OK)); errors.Is(err, dc.Denied) {
 		return nil, dc.Errorf(dc.Denied, "", file.DiskImage,
 			"the job must be allowed to read it; its owner can allow that, and take a new snapshot: %w", err)
 	} else if err != nil {
@@ -82,7 +83,7 @@ func (f Files) findSnapshot(ctx context.Context, dir, name string) (found realPa
 	if err := cmp.Or(checkVolumeNames(found.names), f.checkMode(ctx, root, fuse.X_OK)); err != nil {
 		return found, s, err
 	}
-	s, err = f.fs.snapshotter.FindSnapshot(ctx, root, name)
+	s, err = f.fs.node.Snapshotter.FindSnapshot(ctx, root, name)
 	return found, s, err
 }
 
@@ -91,7 +92,7 @@ func (f Files) descend(ctx context.Context, at realPath, s file.Snapshot, names 
 	if err := checkVolumeNames(names); err != nil {
 		return at, err
 	}
-	reader := f.fs.snapshotter.InSnapshot(s.ID)
+	reader := f.fs.node.Snapshotter.InSnapshot(s.ID)
 	a, err := reader.Stat(ctx, s.Root)
 	at.names, at.attrs = append(at.names, ".dc/snapshots/"+s.Name), append(at.attrs, a)
 	for i := 0; i < len(names) && err == nil; i++ {

@@ -81,7 +81,7 @@ func (f *FS) checkCommitted(ctx context.Context, ino file.Ino, fh uint64) error 
 	if !possible {
 		return nil
 	}
-	stat := func(ino file.Ino) (file.Attr, error) { return f.cfg.Service.Stat(f.asNode(ctx), ino, 0) }
+	stat := func(ino file.Ino) (file.Attr, error) { return f.cfg.Service.Stat(f.node.AsDaemon(ctx), ino, 0) }
 	for a, err := range file.Climb(ino, stat) {
 		switch {
 		case errors.Is(err, dc.Stale): // a file that outlives its directory is in no tree

@@ -95,7 +95,7 @@ func (h *handle) refuseSharing(err error) error {
 }
 
 func (h *handle) reportToNode(err error) {
-	header := h.by.header
+	header := h.by.Header()
 	header.Unique = 0 // it is no request of that connection
 	ctx, stop := h.view.own.door.Context(nil, &header, dc.OpTimeout)
 	defer stop()

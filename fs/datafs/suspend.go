@@ -9,8 +9,9 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"missingos/fs/datafs/internal/listing"
+	"missingos/fs/datafs/internal/request"
 	"missingos/fs/datafs/internal/twins"
-	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/handover"
@@ -20,7 +21,7 @@ import (
 type savedState struct {
 	Files     []savedFile            `json:",omitempty"`
 	Handles   []savedHandle          `json:",omitempty"`
-	Dirs      []savedDir             `json:",omitempty"`
+	Dirs      []listing.SavedDir     `json:",omitempty"`
 	AllDirs   bool                   `json:",omitempty"` // the kernel has no others open
 	Snapshots savedSnapshots         `json:",omitzero"`
 	Stale     map[file.Ino]staleFile `json:",omitempty"`
@@ -48,7 +49,7 @@ type savedHandle struct {
 	Number uint64
 	Ino    file.Ino
 	Flags  uint32
-	By     savedOpener
+	By     request.SavedOpener
 	Task   savedAttempt `json:",omitzero"`
 	Paging bool         `json:",omitempty"` // see inodeClaims.paging
 
@@ -63,22 +64,6 @@ type savedHandle struct {
 	Dropped string       `json:",omitempty"` // for its next fsync
 	Refused string       `json:",omitempty"` // see writes.File.Lost
 	Kind    dc.Kind      `json:",omitempty"` // of that error
-}
-
-type savedDir struct {
-	Number        uint64
-	Ino, Parent   file.Ino
-	By            savedOpener
-	Root, Cached  bool     `json:",omitempty"`
-	Sparse, Names [][]byte `json:",omitempty"` // see positions
-}
-
-type savedOpener struct {
-	synth.SavedOpener
-	UID, GID, Thread uint32
-	Snapshot         file.SnapshotID `json:",omitempty"`
-	Ino              file.Ino
-	Want             file.Rights
 }
 
 type savedAttempt struct {
@@ -177,14 +162,14 @@ func (f *FS) Suspend(ctx context.Context) (json.RawMessage, error) {
 		}
 	}
 	for number, d := range dirs {
-		saved.Dirs = append(saved.Dirs, d.save(number))
+		saved.Dirs = append(saved.Dirs, d.Save(number, d.revived || d.cached != nil))
 	}
 	return handover.Marshal(saved)
 }
 
 // publishOpen tells whether write-back has committed all its changes, or given them up.
 func (f *FS) publishOpen(ctx context.Context, files map[*inode][]*handle) (committed bool) {
-	ctx, cancel := context.WithTimeout(f.asNode(ctx), dc.OpTimeout/2) // the other trees need time too
+	ctx, cancel := context.WithTimeout(f.node.AsDaemon(ctx), dc.OpTimeout/2) // the other trees need time too
 	defer cancel()
 	var all errgroup.Group
 	all.SetLimit(flushWorkers)
@@ -194,7 +179,7 @@ func (f *FS) publishOpen(ctx context.Context, files map[*inode][]*handle) (commi
 	if err := all.Wait(); err != nil {
 		f.cfg.Log.Warn("written data could not be published yet", "err", err)
 	}
-	return f.commitDeferred(ctx) == nil
+	return f.node.CommitDeferred(ctx) == nil
 }
 
 func (n *inode) save(p *connPages, room *int) savedFile {
@@ -217,7 +202,7 @@ func (n *inode) save(p *connPages, room *int) savedFile {
 
 // describe gives what does not change while the handle is open.
 func (h *handle) describe() savedHandle {
-	return savedHandle{Number: h.number, Ino: h.inode.ino, Flags: h.flags, By: h.by.save(), Task: h.attempt.save()}
+	return savedHandle{Number: h.number, Ino: h.inode.ino, Flags: h.flags, By: h.by.Describe(), Task: h.attempt.save()}
 }
 
 func (h *handle) save() savedHandle {
@@ -244,26 +229,4 @@ func (h *handle) save() savedHandle {
 		s.Refused, s.Kind = textOf(err), dc.KindOf(err)
 	}
 	return s
-}
-
-func (o *opener) save() savedOpener {
-	return savedOpener{
-		SavedOpener: o.Save(), UID: o.header.Uid, GID: o.header.Gid, Thread: o.header.Pid,
-		Snapshot: o.access.Snapshot, Ino: o.access.Ino, Want: o.access.Want,
-	}
-}
-
-func (d *dirHandle) save(number uint64) savedDir {
-	return savedDir{
-		Number: number, Ino: d.ino, Parent: d.parent, By: d.by.save(), Root: d.root,
-		Cached: d.revived || d.listing != nil,
-		Sparse: convertNames[[]byte](d.positions.sparse), Names: convertNames[[]byte](d.positions.names),
-	}
-}
-
-func convertNames[To, From string | []byte](names []From) (converted []To) {
-	for _, name := range names {
-		converted = append(converted, To(name))
-	}
-	return converted
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/service"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -25,11 +26,6 @@ const (
 	// A directory above a removed name is waited for so long, unless there may be a trash.
 	aboveTimeout = time.Second
 )
-
-// A TrashFinder is a [Service] that may know that no directory has a trash. client.Data is one.
-type TrashFinder interface {
-	Trashless(ctx context.Context, dir file.Ino) (bool, error)
-}
 
 // errTooDeep refuses a removal that the trash could not take.
 var errTooDeep = dc.Errorf(dc.NameTooLong, "remove", "",
@@ -77,26 +73,17 @@ func (u *trashUse) remover(ctx context.Context) remover {
 	return r
 }
 
-// statAbove reads a directory that may set a trash. It returns the zero Attr for one that is gone.
-func (f *FS) statAbove(ctx context.Context, ino file.Ino) (file.Attr, error) {
-	a, err := f.cfg.Service.Stat(ctx, ino, 0)
-	if err != nil && dc.KindOf(err) == dc.Stale {
-		return file.Attr{}, nil
-	}
-	return a, err
-}
-
 // statAboveRemoval is statAbove for a directory above dir. If that does not answer and the cluster has never had a
 // trash, it returns the zero Attr too.
 func (f *FS) statAboveRemoval(ctx context.Context, dir, ino file.Ino) (file.Attr, error) {
-	finder := f.trashFinder
+	finder := f.node.TrashFinder
 	if finder == nil || f.trash.seen.Load() {
-		return f.statAbove(ctx, ino)
+		return f.node.StatAbove(ctx, ino)
 	}
-	if time.Since(timeOf(f.trash.silent.Load())) > failureRecent {
+	if time.Since(timeOf(f.trash.silent.Load())) > service.FailureRecent {
 		soon, cancel := context.WithTimeout(ctx, aboveTimeout)
 		defer cancel()
-		if a, err := f.statAbove(soon, ino); err == nil || dc.KindOf(err) != dc.Unavailable {
+		if a, err := f.node.StatAbove(soon, ino); err == nil || dc.KindOf(err) != dc.Unavailable {
 			return a, err
 		}
 		f.trash.silent.Store(nowNano())
@@ -104,7 +91,7 @@ func (f *FS) statAboveRemoval(ctx context.Context, dir, ino file.Ino) (file.Attr
 	if none, err := finder.Trashless(ctx, dir); none || err != nil {
 		return file.Attr{}, err
 	}
-	return f.statAbove(ctx, ino)
+	return f.node.StatAbove(ctx, ino)
 }
 
 // discardIn finds out where the names of dir go when they are removed, and how far dir is below that tree's top. It
@@ -134,7 +121,7 @@ func (f *FS) discardIn(ctx context.Context, dir file.Ino) (d file.Discard, depth
 
 // inTrash returns the trash that a lies in, or the zero Attr if it finds none before ctx ends.
 func (f *FS) inTrash(ctx context.Context, a file.Attr) file.Attr {
-	for dir := range file.Climb(a.Parent, func(ino file.Ino) (file.Attr, error) { return f.statAbove(ctx, ino) }) {
+	for dir := range file.Climb(a.Parent, func(ino file.Ino) (file.Attr, error) { return f.node.StatAbove(ctx, ino) }) {
 		if dir.IsTrash {
 			return dir
 		}
@@ -211,8 +198,8 @@ func (f *FS) unlinkTree(ctx context.Context, dir file.Ino, name string) (gone fi
 		top, _ = f.cfg.Service.Lookup(ctx, dir, name) // RemoveTree reports what is wrong
 	}
 	gone, err = f.cfg.Service.RemoveTree(ctx, dir, name)
-	if moves := f.moves; moves != nil && err == nil && top.IsDir() && !f.guest && f.kernel.Knows(top.Ino) {
-		f.followMove(f.asNode(ctx), moves, top.Ino)
+	if moves := f.node.Moves; moves != nil && err == nil && top.IsDir() && !f.guest && f.kernel.Knows(top.Ino) {
+		f.followMove(f.node.AsDaemon(ctx), moves, top.Ino)
 	}
 	return gone, err
 }
@@ -228,7 +215,7 @@ func (f *FS) reassemble(ctx context.Context, ino file.Ino) error {
 	}
 	began := f.trash.remover(ctx).began.UnixNano()
 	for after := ""; ; {
-		page, err := f.cfg.Service.List(ctx, ino, after, dirPage)
+		page, err := f.cfg.Service.List(ctx, ino, after, service.DirPage)
 		if err != nil || len(page) == 0 {
 			return err
 		}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"missingos/fs/datafs/internal/fuseattr"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -18,23 +19,23 @@ const trashName = "trash"
 func (f *FS) lookupTrash(
 	cancel <-chan struct{}, h *fuse.InHeader, dir file.Ino, out *fuse.EntryOut,
 ) (_ fuse.Status, answered bool) {
-	ctx, stop, err := f.begin(cancel, h)
+	ctx, stop, err := f.req.Begin(cancel, h)
 	defer stop()
 	if err == nil {
-		err = f.permitSearch(ctx, dir)
+		err = f.rights.PermitSearch(ctx, dir)
 	}
 	var a file.Attr
 	if err == nil {
 		a, err = f.cfg.Service.Stat(ctx, dir, 0)
 	}
 	if err != nil || a.Trash == 0 {
-		return f.status(ctx, err), err != nil
+		return f.req.Status(ctx, err), err != nil
 	}
 	f.trash.note(a)
 	if a, err = f.cfg.Service.Stat(ctx, a.Trash, 0); err == nil {
-		f.fillEntry(out, a)
+		fuseattr.FillEntry(f.door.Guest(), out, a)
 	}
-	return f.status(ctx, err), true
+	return f.req.Status(ctx, err), true
 }
 
 // A trashLink is .dc/trash of a directory further down in a tree: a symbolic link to that of the top.
@@ -48,7 +49,7 @@ func (l trashLink) Key() string { return l.key }
 
 func (l trashLink) Attr(ctx context.Context) (synth.Attr, error) {
 	up := 0
-	stat := func(ino file.Ino) (file.Attr, error) { return l.fs.statAbove(ctx, ino) }
+	stat := func(ino file.Ino) (file.Attr, error) { return l.fs.node.StatAbove(ctx, ino) }
 	for a, err := range file.Climb(l.dir, stat) {
 		switch up++; {
 		case err != nil:

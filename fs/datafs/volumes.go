@@ -12,6 +12,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/service"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -69,7 +70,7 @@ func (f Files) volume(ctx context.Context, s work.Source) (*work.Volume, error) 
 		return nil, err
 	}
 	if len(found.attrs) == 0 {
-		return nil, dc.Errorf(dc.Invalid, "", "", "it leads to %s itself", usualPath)
+		return nil, dc.Errorf(dc.Invalid, "", "", "it leads to %s itself", service.UsualPath)
 	}
 	a := found.attrs[len(found.attrs)-1]
 	if s.Ino != 0 && s.Ino != uint64(a.Ino) {
@@ -81,7 +82,7 @@ func (f Files) volume(ctx context.Context, s work.Source) (*work.Volume, error) 
 	if err := cmp.Or(checkVolumeNames(found.names), found.checkRoot(ctx, 0), f.checkSource(ctx, s, found)); err != nil {
 		return nil, err
 	}
-	v := &work.Volume{Ino: uint64(a.Ino), Dir: a.IsDir(), Path: []byte(path.Join(usualPath, path.Join(found.names...)))}
+	v := &work.Volume{Ino: uint64(a.Ino), Dir: a.IsDir(), Path: []byte(path.Join(service.UsualPath, path.Join(found.names...)))}
 	for _, dir := range found.attrs[:len(found.attrs)-1] {
 		v.Above = append(v.Above, uint64(dir.Ino))
 	}
@@ -105,7 +106,7 @@ func (f Files) checkSource(ctx context.Context, s work.Source, found realPath) e
 	if !s.ReadOnly {
 		want |= file.MayWrite
 	}
-	if err := f.fs.permit(ctx, file.Access{Ino: a.Ino, Want: want}); err != nil || !s.Exclusive {
+	if err := f.fs.rights.Permit(ctx, file.Access{Ino: a.Ino, Want: want}); err != nil || !s.Exclusive {
 		return err
 	}
 	if who, _ := dc.PrincipalOf(ctx); a.Mode&unix.S_ISVTX != 0 && who.UID != 0 && who.UID != a.UID {
@@ -135,7 +136,7 @@ func (p realPath) checkRoot(ctx context.Context, last uint32) error {
 			has >>= 3
 		}
 		if has&want != want {
-			return dc.Errorf(dc.Denied, "", "", "a task of uid 0 may not use %s/%s", usualPath, path.Join(p.names[:i+1]...))
+			return dc.Errorf(dc.Denied, "", "", "a task of uid 0 may not use %s/%s", service.UsualPath, path.Join(p.names[:i+1]...))
 		}
 	}
 	return nil
@@ -154,7 +155,7 @@ func (f Files) makeSource(ctx context.Context, s work.Source) error {
 	}
 	// It gets its name last, so that no failure leaves the source with the wrong owner.
 	temporary := ".volume-" + rand.Text()
-	if err := f.fs.permit(ctx, file.Access{Ino: dir, Name: name, Want: file.MayWrite}); err != nil {
+	if err := f.fs.rights.Permit(ctx, file.Access{Ino: dir, Name: name, Want: file.MayWrite}); err != nil {
 		return err
 	}
 	a, _, err := names.Make(ctx, file.Make{Dir: dir, Name: temporary, Mode: volumeMode, Exclusive: true})
@@ -193,7 +194,7 @@ func (f Files) makeDirs(ctx context.Context, name string) (file.Ino, error) {
 }
 
 func (f Files) makeDir(ctx context.Context, dir file.Ino, name string) (file.Attr, error) {
-	if err := f.fs.permit(ctx, file.Access{Ino: dir, Name: name, Want: file.MayWrite}); err != nil {
+	if err := f.fs.rights.Permit(ctx, file.Access{Ino: dir, Name: name, Want: file.MayWrite}); err != nil {
 		return file.Attr{}, err
 	}
 	a, _, err := f.fs.cfg.Service.Make(ctx, file.Make{Dir: dir, Name: name, Mode: volumeMode, Exclusive: true})
@@ -209,13 +210,13 @@ func ignoreExists(err error) error {
 
 // FirstBelow returns the first of some volumes that lies in the directory of top, or nil. It looks as the daemon.
 func (f Files) FirstBelow(ctx context.Context, top *work.Volume, volumes []*work.Volume) (*work.Volume, error) {
-	ctx, dir := f.fs.asNode(ctx), file.Ino(top.Ino)
+	ctx, dir := f.fs.node.AsDaemon(ctx), file.Ino(top.Ino)
 	if first, err := f.fs.cfg.Service.List(ctx, dir, "", 1); err != nil || len(first) == 0 {
 		return nil, err
 	}
-	parents := f.fs.newAncestry()
+	parents := f.fs.node.NewAncestry()
 	for _, v := range volumes {
-		if above, err := parents.path(ctx, file.Ino(v.Ino)); err != nil {
+		if above, err := parents.Path(ctx, file.Ino(v.Ino)); err != nil {
 			return nil, err
 		} else if slices.Contains(above, dir) {
 			return v, nil

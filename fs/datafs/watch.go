@@ -19,16 +19,6 @@ import (
 	"missingos/srv/dc/handover"
 )
 
-// A Watcher follows the changes below directories. client.Data is one.
-type Watcher interface {
-	Watch(ctx context.Context, dir file.Ino, plain bool) (file.Watch, error)
-}
-
-// A watchResumer is a [Watcher] whose watches outlive a restart.
-type watchResumer interface {
-	ResumeWatch(ctx context.Context, dir file.Ino, plain bool, at file.WatchPosition) (file.Watch, error)
-}
-
 type savedWatch struct {
 	Plain    bool `json:",omitempty"`
 	Position file.WatchPosition
@@ -49,7 +39,7 @@ func (f *FS) watchFile(key string, dir file.Ino) synth.File {
 			return nil, err
 		}
 		var w file.Watch
-		if service := f.watchResumer; service != nil && resumed {
+		if service := f.node.WatchResumer; service != nil && resumed {
 			w, err = service.ResumeWatch(dc.WithPrincipal(ctx, who), dir, saved.Plain, saved.Position)
 		} else {
 			saved.Plain = who.UID == 0 && !synth.Privileged(ctx)
@@ -71,18 +61,18 @@ func (f *FS) watchFile(key string, dir file.Ino) synth.File {
 // watchPosition returns nil if the service cannot resume w.
 func (f *FS) watchPosition(w file.Watch, plain bool) synth.Position {
 	resumable, ok := w.(file.ResumableWatch)
-	if !ok || f.watchResumer == nil {
+	if !ok || f.node.WatchResumer == nil {
 		return nil
 	}
 	return func() (json.RawMessage, error) { return handover.Marshal(savedWatch{plain, resumable.Position()}) }
 }
 
 func (f *FS) startWatch(ctx context.Context, dir file.Ino, plain bool) (file.Watch, error) {
-	service := f.watcher
+	service := f.node.Watcher
 	if service == nil {
 		return nil, dc.Errorf(dc.Unsupported, "open", ".dc/watch", "the service reports no changes")
 	}
-	if err := cmp.Or(f.admit(ctx), f.permit(ctx, file.Access{Ino: dir, Want: file.MayRead})); err != nil {
+	if err := cmp.Or(f.rights.Admit(ctx), f.rights.Permit(ctx, file.Access{Ino: dir, Want: file.MayRead})); err != nil {
 		return nil, err
 	}
 	w, err := service.Watch(ctx, dir, plain)

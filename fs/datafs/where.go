@@ -25,7 +25,7 @@ type whereDir struct {
 
 func (w whereDir) Lookup(ctx context.Context, name string) (synth.Node, error) {
 	ctx = dc.WithPrincipal(ctx, w.fs.caller(ctx))
-	if err := cmp.Or(w.fs.admit(ctx), w.fs.permit(ctx, file.Access{Ino: w.dir, Name: "."})); err != nil {
+	if err := cmp.Or(w.fs.rights.Admit(ctx), w.fs.rights.Permit(ctx, file.Access{Ino: w.dir, Name: "."})); err != nil {
 		return nil, err
 	}
 	a, err := w.fs.cfg.Service.Lookup(ctx, w.dir, name)
@@ -47,7 +47,7 @@ func (w whereDir) lines(ctx context.Context, ino file.Ino) (lines []byte, _ erro
 	if _, err := f.cfg.Service.Stat(ctx, ino, fuse.R_OK); err != nil {
 		return nil, err
 	}
-	if err := f.permit(ctx, file.Access{Ino: ino, Want: file.MayRead}); err != nil {
+	if err := f.rights.Permit(ctx, file.Access{Ino: ino, Want: file.MayRead}); err != nil {
 		return nil, err
 	}
 	for from, told := int64(0), 0; ; {

@@ -142,7 +142,7 @@ func unlessRefused(err error) error {
 
 // beginChange is begin with keepOrder.
 func (f *FS) beginChange(cancel <-chan struct{}, h *fuse.InHeader) (context.Context, context.CancelFunc, error) {
-	ctx, stop, err := f.begin(cancel, h)
+	ctx, stop, err := f.req.Begin(cancel, h)
 	if err == nil {
 		err = f.keepOrder(ctx, nil)
 	}
@@ -215,9 +215,9 @@ func (f *FS) publishForSync(ctx context.Context) error {
 
 // FsyncDir implements fuse.RawFileSystem. Without write-back, names are durable when the call that made them returns.
 func (f *FS) FsyncDir(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
-	ctx, stop := f.context(nil, &in.InHeader, dc.OpTimeout)
+	ctx, stop := f.req.Context(nil, &in.InHeader, dc.OpTimeout)
 	defer stop()
-	return f.status(ctx, f.syncDeferred(ctx, file.Ino(in.NodeId)))
+	return f.req.Status(ctx, f.syncDeferred(ctx, file.Ino(in.NodeId)))
 }
 
 func (f *FS) writebackStats(ctx context.Context) ([]synth.Pair, error) {

@@ -20,7 +20,10 @@ const unreleased = "testdata/restart-next.json"
 var recordSource = flag.String("source", "", "the source tree whose restart state is to be recorded")
 
 // renamedTypes has today's name of each recorded type that was renamed or moved.
-var renamedTypes = map[string]string{}
+var renamedTypes = map[string]string{
+	"fs/datafs.savedDir":    "fs/datafs/internal/listing.SavedDir",
+	"fs/datafs.savedOpener": "fs/datafs/internal/request.SavedOpener",
+}
 
 func TestWhatADaemonLeavesDecodesWithoutLoss(t *testing.T) {
 	t.Parallel()

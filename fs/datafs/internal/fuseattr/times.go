@@ -1,4 +1,4 @@
-package datafs
+package fuseattr
 
 import (
 	"math"
@@ -23,6 +23,6 @@ func joinTime(sec uint64, nsec uint32) int64 {
 
 // splitTime is the reverse. Before 1970 the seconds are negative, and the nanoseconds still count forwards.
 func splitTime(unixNano int64) (sec uint64, nsec uint32) {
-	t := timeOf(unixNano)
+	t := time.Unix(0, unixNano)
 	return uint64(t.Unix()), uint32(t.Nanosecond())
 }

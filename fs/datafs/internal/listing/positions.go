@@ -1,4 +1,4 @@
-package datafs
+package listing
 
 import "slices"
 
@@ -36,7 +36,8 @@ func (p *positions) offset(name string, guess uint64) uint64 {
 	if p.index != nil {
 		p.index[name] = end
 	}
-	if p.names = append(p.names, name); len(p.names) > maxPositions {
+	p.names = append(p.names, name)
+	if len(p.names) > maxPositions {
 		p.thin()
 	}
 	return end

@@ -1,10 +1,8 @@
-package datafs
+package fuseattr
 
 import (
-	"context"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
@@ -16,32 +14,8 @@ import (
 // This file converts between a file.ImageOwner and the host's ids of a task that has a range of them
 // (docs/design/containment.md#the-users-of-an-image).
 
-// imageOwnerXattr takes UID:GID, and records them for a file from outside an image. It can only be set.
-const imageOwnerXattr = "system.dc.image-owner"
-
-func (f *FS) setImageOwner(ctx context.Context, ino file.Ino, value string) error {
-	const op = "setxattr"
-	if f.door.Guest().HasRange() { // the kernel has not checked that this user of the image may chown
-		return dc.Errorf(dc.NotOwner, op, imageOwnerXattr, "in an image, use chown")
-	}
-	user, group, both := strings.Cut(value, ":")
-	uid, isUID := parseRecordedID(user)
-	gid, isGID := parseRecordedID(group)
-	if !both || !isUID || !isGID {
-		return dc.Errorf(dc.Invalid, op, imageOwnerXattr, "%.40q is not UID:GID", value)
-	}
-	if err := f.cfg.Formats.Check(dc.Format013); err != nil {
-		return err
-	}
-	a, err := f.cfg.Service.SetAttr(ctx, ino, file.SetAttr{ImageUID: &uid, ImageGID: &gid})
-	if err == nil {
-		f.changed(ctx, a)
-	}
-	return err
-}
-
-// parseRecordedID takes an empty text for the user or group that a task starts as.
-func parseRecordedID(text string) (uint32, bool) {
+// ParseRecordedID takes an empty text for the user or group that a task starts as.
+func ParseRecordedID(text string) (uint32, bool) {
 	if text == "" {
 		return 0, true
 	}
@@ -62,8 +36,8 @@ func showImageOwner(g *synth.Guest, out *fuse.Attr, a *file.Attr) {
 	}
 }
 
-// imageOwnerOf returns what to record of the caller who makes a file.
-func imageOwnerOf(g *synth.Guest, caller fuse.Owner) file.ImageOwner {
+// ImageOwnerOf returns what to record of the caller who makes a file.
+func ImageOwnerOf(g *synth.Guest, caller fuse.Owner) file.ImageOwner {
 	if !g.HasRange() {
 		return file.ImageOwner{}
 	}

@@ -1,4 +1,4 @@
-package datafs
+package request
 
 import (
 	"sync"
@@ -14,12 +14,12 @@ const (
 	groupsFor   = time.Second
 )
 
-// recentLookups keeps, for a moment, what each thread looked up last. The kernel follows a LOOKUP by a GETATTR of the same inode, to
+// Recent keeps, for a moment, what each thread looked up last. The kernel follows a LOOKUP by a GETATTR of the same inode, to
 // check permissions with attributes it may not cache; answering that from the LOOKUP halves the questions a path costs. The entry is used
 // once, by the thread's very next request, so nothing that an application can tell apart from one call is ever stale. The questions for access control lists that
 // follow are answered likewise where there are none.
 // That is for kernels that are promised nothing, and so ask in every call. It also keeps the supplementary groups of processes, for a second.
-type recentLookups struct {
+type Recent struct {
 	slots [recentSlots]recentSlot
 }
 
@@ -36,10 +36,10 @@ type recentSlot struct {
 	listAt   time.Time
 }
 
-func (r *recentLookups) slot(thread uint32) *recentSlot { return &r.slots[thread%recentSlots] }
+func (r *Recent) slot(thread uint32) *recentSlot { return &r.slots[thread%recentSlots] }
 
-// put notes a lookup. Threads of other pid namespaces are all 0: for them nothing is kept.
-func (r *recentLookups) put(thread uint32, a file.Attr) {
+// Put notes a lookup. Threads of other pid namespaces are all 0: for them nothing is kept.
+func (r *Recent) Put(thread uint32, a file.Attr) {
 	if thread == 0 {
 		return
 	}
@@ -49,15 +49,15 @@ func (r *recentLookups) put(thread uint32, a file.Attr) {
 	s.thread, s.attr, s.at, s.used = thread, a, time.Now(), false
 }
 
-// answered notes attributes that a GETATTR of the thread was answered with: the next GETATTR is another call's.
-func (r *recentLookups) answered(thread uint32, a file.Attr) {
-	r.put(thread, a)
-	r.take(thread, a.Ino)
+// Answered notes attributes that a GETATTR of the thread was answered with: the next GETATTR is another call's.
+func (r *Recent) Answered(thread uint32, a file.Attr) {
+	r.Put(thread, a)
+	r.Take(thread, a.Ino)
 }
 
-// plain tells that ino, which the thread's last request looked up or asked for just now, has no access control lists and no attributes: what the kernel asks
+// Plain tells that ino, which the thread's last request looked up or asked for just now, has no access control lists and no attributes: what the kernel asks
 // within the same call to check permissions.
-func (r *recentLookups) plain(thread uint32, ino file.Ino) (noACL, noXattr bool) {
+func (r *Recent) Plain(thread uint32, ino file.Ino) (noACL, noXattr bool) {
 	s := r.slot(thread)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -67,8 +67,8 @@ func (r *recentLookups) plain(thread uint32, ino file.Ino) (noACL, noXattr bool)
 	return !s.attr.ACL, !s.attr.Xattrs
 }
 
-// take gives what the thread's last request looked up, if that was ino and just now.
-func (r *recentLookups) take(thread uint32, ino file.Ino) (file.Attr, bool) {
+// Take gives what the thread's last request looked up, if that was ino and just now.
+func (r *Recent) Take(thread uint32, ino file.Ino) (file.Attr, bool) {
 	s := r.slot(thread)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -82,7 +82,8 @@ func (r *recentLookups) take(thread uint32, ino file.Ino) (file.Attr, bool) {
 	return s.attr, ok
 }
 
-func (r *recentLookups) drop(thread uint32) {
+// Drop notes that the thread has gone on to something else.
+func (r *Recent) Drop(thread uint32) {
 	s := r.slot(thread)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -91,8 +92,8 @@ func (r *recentLookups) drop(thread uint32) {
 	}
 }
 
-// groups is synth.Groups, remembered.
-func (r *recentLookups) groups(pid, uid, gid uint32) []uint32 {
+// Groups is synth.Groups, remembered.
+func (r *Recent) Groups(pid, uid, gid uint32) []uint32 {
 	s := r.slot(pid)
 	s.mu.Lock()
 	defer s.mu.Unlock()
