@@ -377,7 +377,7 @@ func (f *FS) reclaim(ctx context.Context, files []*inode) error {
 	err := claiming.Wait()
 	if len(cached) > 0 {
 		// This reads attributes, which a new leader may hold back until all nodes have reclaimed.
-		f.blocks.background(func(ctx context.Context) {
+		f.async.Go(func(ctx context.Context) {
 			var following errgroup.Group
 			following.SetLimit(reclaimWorkers)
 			for _, n := range cached {

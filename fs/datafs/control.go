@@ -219,3 +219,29 @@ func (f *FS) ctlPath(ctx context.Context, dir file.Ino) string {
 	}
 	return path.Join(name, ".dc/ctl")
 }
+
+// cacheFiles are .dc/cache and its twin. Every directory has them, for tasks that see only a part of the tree.
+func (f *FS) cacheFiles(key string, listed bool) []synth.Named {
+	files := synth.StatusFiles("cache", key+"/cache", f.cacheStatus)
+	for i := range files {
+		files[i].Hidden = !listed
+	}
+	return files
+}
+
+func (f *FS) cacheStatus(context.Context) ([]synth.Pair, error) {
+	var s file.CacheStatus
+	if f.cfg.Cache != nil {
+		s = f.cfg.Cache.Status()
+	}
+	return []synth.Pair{
+		{Key: "limit_bytes", Value: s.LimitBytes},
+		{Key: "bytes", Value: s.Bytes},
+		{Key: "blocks", Value: s.Blocks},
+		{Key: "pending_bytes", Value: s.PendingBytes},
+		{Key: "hit_bytes", Value: s.HitBytes},
+		{Key: "miss_bytes", Value: s.MissBytes},
+		{Key: "dropped_bytes", Value: s.DroppedBytes},
+		{Key: "errors", Value: s.Errors},
+	}, nil
+}

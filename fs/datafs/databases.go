@@ -315,7 +315,7 @@ func (n *inode) lockWanted(held file.Lock, h *handle) {
 	}
 	// A read lock of SQLite may have been joined to its presence lock.
 	if held.Start = held.End; h != nil && !held.Exclusive && mayBePresence(held) && h.noMember.Swap(false) {
-		n.fs.blocks.background(func(context.Context) {
+		n.fs.async.Go(func(context.Context) {
 			h.noMember.Store(h.asOpener(func(ctx context.Context) error { return h.join(ctx, held, true) }) != nil)
 		})
 	}

@@ -130,7 +130,7 @@ func (m *member) abandonMutexes(thread uint32) {
 	if !known {
 		return
 	}
-	m.view.blocks.background(func(ctx context.Context) {
+	m.view.async.Go(func(ctx context.Context) {
 		m.step <- struct{}{}
 		defer func() { <-m.step }()
 		ctx, _ = m.index.asUser(ctx)

@@ -246,7 +246,7 @@ func (m *member) recall() {
 	if m.view.restarting.Load() || !ask(m, (*turns.Member).Recall) {
 		return
 	}
-	m.view.blocks.background(func(context.Context) {
+	m.view.async.Go(func(context.Context) {
 		defer m.report((*turns.Member).RecallEnded)
 		m.view.awaitTasks()
 		h := m.user()

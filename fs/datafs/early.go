@@ -34,7 +34,7 @@ func (n *inode) startEarlyLocked(run []byte) writes.Upload {
 	e := &early{began: time.Now(), done: make(chan struct{}), decided: make(chan struct{}, 1)}
 	data := make(chan []byte, 1) // a closure would hold on to it
 	data <- run
-	n.fs.blocks.background(func(ctx context.Context) { n.sendEarly(ctx, e, <-data) })
+	n.fs.async.Go(func(ctx context.Context) { n.sendEarly(ctx, e, <-data) })
 	return e
 }
 

@@ -10,6 +10,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"missingos/fs/datafs/internal/background"
+	"missingos/fs/datafs/internal/blocks"
+	"missingos/fs/datafs/internal/service"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -103,8 +106,10 @@ type scribe struct {
 
 func newScribe(t *testing.T) *scribe {
 	s := &oneFile{loose: map[file.BlockID][]byte{}}
-	f := &FS{shared: &shared{cfg: Config{Service: s, Log: slog.New(slog.DiscardHandler)}, blocks: newBlockCache(s, 1)}}
-	t.Cleanup(f.blocks.close)
+	f := &FS{shared: &shared{cfg: Config{Service: s, Log: slog.New(slog.DiscardHandler)}}}
+	f.node, f.async = &service.Node{Service: s}, background.New(1)
+	f.blocks = blocks.New(blocks.Config{Store: s, Node: 1, Background: f.async})
+	t.Cleanup(f.async.Close)
 	t.Cleanup(f.done.Wait)
 	n := &inode{fs: f, turn: make(chan struct{}, 1)}
 	return &scribe{t: t, s: s, n: n}

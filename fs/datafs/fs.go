@@ -11,6 +11,8 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"missingos/fs/datafs/internal/background"
+	"missingos/fs/datafs/internal/blocks"
 	"missingos/fs/datafs/internal/kernelcache"
 	"missingos/fs/datafs/internal/permit"
 	"missingos/fs/datafs/internal/request"
@@ -58,7 +60,7 @@ type Config struct {
 	// Volumes, if set, keeps rollbacks away from exclusive volumes that are held.
 	Volumes VolumeHolders
 	// Cache, if set, keeps blocks of other nodes on a local disk.
-	Cache diskCache
+	Cache blocks.Disk
 }
 
 // FS serves /dc/data. It is a fuse.RawFileSystem for node ids below 1<<63, of which [file.Root] is its root.
@@ -123,7 +125,8 @@ type shared struct {
 	misses     missedNames
 	trash      trashUse
 	quotas     quotaAccounts
-	blocks     *blockCache
+	blocks     *blocks.Cache
+	async      *background.Group
 	stopping   atomic.Bool // see PrepareUnmount
 	mapsDirect atomic.Bool // the kernel lets a descriptor that bypasses its cache be mapped
 	skipsFlush atomic.Bool // it obeys FOPEN_NOFLUSH, so the dropper's close does not wait for a reader's lock
@@ -170,8 +173,11 @@ func New(cfg Config) *FS {
 	f := s.view(cfg.Door, false)
 	f.firstOpen, f.losses = make(chan struct{}, 1), newLosses(cfg.Log)
 	f.life, f.first, f.tasksAdopted = ctx, f.last, make(chan struct{})
-	f.blocks = newBlockCache(cfg.Service, cfg.Node)
-	f.blocks.worker, f.blocks.disk, f.blocks.permit = cfg.Worker, cfg.Cache, f.rights.PermitCached
+	f.async = background.New(cfg.Node)
+	f.blocks = blocks.New(blocks.Config{
+		Store: cfg.Service, Node: cfg.Node, Worker: cfg.Worker, Disk: cfg.Cache, Permit: s.rights.PermitCached,
+		Background: f.async,
+	})
 	f.twinStore.Dir = cfg.SpillDir
 	f.own, f.started = f, time.Now()
 	if cfg.Path != "" {
@@ -203,7 +209,7 @@ func (f *FS) Close(ctx context.Context) error {
 	f.stop()
 	f.done.Wait()
 	f.kernels.Remove(f.kernel)
-	defer f.blocks.close()
+	defer f.async.Close()
 	if !f.restarting.Load() { // otherwise a file can still be mapped and changed
 		f.losses.dismissUnmapped()
 	}

@@ -192,14 +192,14 @@ func (f *FS) revive(ctx context.Context, in *fuse.InHeader, ino file.Ino, fh uin
 	h := f.newHandle(fh, by, flags, &c, 0)
 	if h.pages.Follows() {
 		h.usesPages(ctx)
-		f.blocks.background(h.inode.followChange)
+		f.async.Go(h.inode.followChange)
 	}
 	if h.claims != 0 {
 		h.inode.use(h, true) // tendClaims gets them back
 	}
 	if h.writable {
 		h.inode.collectStores(ctx, h.pages)
-		f.blocks.background(func(context.Context) { h.reserveInherited() })
+		f.async.Go(func(context.Context) { h.reserveInherited() })
 	}
 	return h, nil
 }

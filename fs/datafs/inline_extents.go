@@ -1,7 +1,6 @@
 package datafs
 
 import (
-	"sort"
 	"sync/atomic"
 	"time"
 
@@ -65,17 +64,4 @@ func (n *inode) carry(blocks [][]byte, commit *file.Commit) bool {
 	commit.Blocks = []file.Location{l}
 	nameBlocks(commit)
 	return true
-}
-
-// overlayInline copies what inline extents have of [off, off+len(dst)) into dst.
-func overlayInline(extents []file.Extent, off int64, dst []byte) {
-	first := sort.Search(len(extents), func(i int) bool { return extents[i].End() > off })
-	for _, e := range extents[first:] {
-		if e.Off >= off+int64(len(dst)) {
-			return
-		}
-		if from := max(off, e.Off); len(e.Inline) > 0 {
-			copy(dst[from-off:], e.Inline[from-e.Off:])
-		}
-	}
 }

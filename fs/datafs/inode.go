@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/blocks"
 	"missingos/fs/datafs/internal/pagecache"
 	"missingos/fs/datafs/internal/request"
 	"missingos/fs/datafs/internal/writes"
@@ -34,7 +35,7 @@ type inode struct {
 	refs int           // handles; under fs.mu
 	turn chan struct{} // holds a token while somebody publishes or truncates
 
-	readers  readers
+	readers  blocks.Readers
 	pages    pagecache.File[*FS]
 	activity activity
 

@@ -125,7 +125,7 @@ func (n *inode) awaitEach(
 
 func (n *inode) inBackground(p *connPages, drop func(context.Context, *connPages) error) <-chan error {
 	outcome := make(chan error, 1)
-	n.fs.blocks.background(func(ctx context.Context) {
+	n.fs.async.Go(func(ctx context.Context) {
 		err := drop(ctx, p)
 		if err != nil {
 			n.fs.cfg.Log.Debug("cannot drop the kernel's cached pages", "inode", uint64(n.ino), "err", err)
@@ -241,7 +241,7 @@ func (f *FS) tendPages(files []*inode) {
 	if len(unclaimed) == 0 {
 		return
 	}
-	f.blocks.background(func(ctx context.Context) {
+	f.async.Go(func(ctx context.Context) {
 		mapped, err := mappedFiles(ctx, false)
 		for _, n := range unclaimed {
 			isMapped := func(p *connPages) bool { return mapped.through(p.Key, n.ino) }

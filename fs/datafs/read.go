@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"missingos/fs/datafs/internal/blocks"
 	"missingos/fs/datafs/internal/writes"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -18,7 +19,7 @@ func timeOf(unixNano int64) time.Time { return time.Unix(0, unixNano) }
 // A view is what one read sees: committed content and what lies over it, taken at one moment.
 type view struct {
 	content *file.Content
-	source  source
+	source  blocks.Source
 	local   writes.View
 }
 
@@ -34,7 +35,7 @@ func (n *inode) look(ctx context.Context, off, end int64) (_ *view, err error) {
 			n.mu.Unlock()
 			err = n.removeObstacle(ctx)
 		default:
-			v := &view{c, n.fs.blocks.sourceOf(ctx, n.ino, &n.last), n.writes.View(c.Attr.Size, off, end)}
+			v := &view{c, n.fs.blocks.SourceOf(ctx, n.ino, &n.last), n.writes.View(c.Attr.Size, off, end)}
 			n.mu.Unlock()
 			return v, nil
 		}
@@ -104,10 +105,8 @@ func (n *inode) readView(ctx context.Context, v *view, off int64, dst []byte) (i
 	if err := n.readPublished(ctx, v, off, dst); err != nil {
 		return 0, err
 	}
-	for p := range parts(v.content.Extents, off, end) {
-		if n.fs.extents != nil && n.fs.extents.Outdated(p.Extent) {
-			n.forget(v.content)
-		}
+	if n.fs.extents != nil && blocks.Outdated(v.content.Extents, off, end, n.fs.extents.Outdated) {
+		n.forget(v.content)
 	}
 	v.local.Overlay(off, dst)
 	return len(dst), nil
@@ -116,7 +115,7 @@ func (n *inode) readView(ctx context.Context, v *view, off int64, dst []byte) (i
 // readPublished fills dst with the content of a view. A lost block is no error where buffered writes replace it.
 func (n *inode) readPublished(ctx context.Context, v *view, off int64, dst []byte) error {
 	read := func(from, to int64) error {
-		return n.fs.blocks.readContent(ctx, &v.source, &n.readers, v.content, from, dst[from-off:to-off])
+		return n.fs.blocks.Read(ctx, &v.source, &n.readers, v.content, from, dst[from-off:to-off])
 	}
 	end := off + int64(len(dst))
 	if err := read(off, end); v.local.Empty() || !errors.Is(err, dc.Corrupt) && !errors.Is(err, dc.NotFound) {
@@ -128,42 +127,4 @@ func (n *inode) readPublished(ctx context.Context, v *view, off int64, dst []byt
 		}
 	}
 	return nil
-}
-
-// readContent puts the committed bytes of [off, off+len(dst)) into dst, with zeros for what the file lacks.
-func (b *blockCache) readContent(
-	ctx context.Context, src *source, r *readers, c *file.Content, off int64, dst []byte,
-) error {
-	end := min(off+int64(len(dst)), c.Attr.Size)
-	clearGaps(c.Extents, off, end, dst)
-	if end <= off {
-		return nil
-	}
-	dst = dst[:end-off]
-	if c.InlineOff < end && c.InlineEnd() > off {
-		from := max(off, c.InlineOff)
-		copy(dst[from-off:], c.Inline[from-c.InlineOff:])
-	}
-	overlayInline(c.Extents, off, dst)
-	w := r.follow(off, end)
-	src.sequential = off == 0 || w != window{}
-	err := b.read(ctx, src, c.Extents, off, dst, func() {
-		if w.from < w.to {
-			r.reached(w, b.readAhead(ctx, src, c, w.from, w.to))
-		}
-	})
-	if err != nil {
-		return dc.Wrap(err, "read", src.ino.String())
-	}
-	return nil
-}
-
-// clearGaps zeroes dst, which begins at off, except for what blocks will fill before end.
-func clearGaps(extents []file.Extent, off, end int64, dst []byte) {
-	at := off
-	for p := range parts(extents, off, end) {
-		clear(dst[at-off : p.Off-off])
-		at = p.End()
-	}
-	clear(dst[at-off:])
 }

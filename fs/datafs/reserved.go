@@ -191,7 +191,7 @@ func (n *inode) tendReservation() {
 	if n.reservedBy.Load() == nil || locks.Holds(n.reservation()) || n.fs.restarting.Load() || n.rereserved.Swap(true) {
 		return
 	}
-	n.fs.blocks.background(func(ctx context.Context) {
+	n.fs.async.Go(func(ctx context.Context) {
 		defer n.rereserved.Store(false)
 		n.reserving <- struct{}{}
 		defer func() { <-n.reserving }()

@@ -266,7 +266,7 @@ func (h *handle) load() error {
 	}
 	if !n.unloaded.Load() {
 		if f.guest && h.pages.Outdated() { // it was loaded for another connection
-			f.blocks.background(n.followChange)
+			f.async.Go(n.followChange)
 		}
 		return nil
 	}
@@ -300,7 +300,7 @@ func (h *handle) load() error {
 	}
 	n.unloaded.Store(false)
 	if len(n.pages.Outdated(nil)) > 0 {
-		f.blocks.background(n.followChange)
+		f.async.Go(n.followChange)
 	}
 	return nil
 }

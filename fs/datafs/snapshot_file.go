@@ -8,6 +8,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/blocks"
 	"missingos/fs/datafs/internal/extents"
 	"missingos/fs/datafs/internal/request"
 	"missingos/srv/dc"
@@ -21,7 +22,7 @@ type snapshotHandle struct {
 	snapshotFile
 	by      *request.Opener
 	reader  file.SnapshotReader
-	readers readers
+	readers blocks.Readers
 	page    atomic.Pointer[file.Content] // the extents that were fetched last
 }
 
@@ -99,14 +100,14 @@ func (s *snapshotFS) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.L
 }
 
 // read fills all of dst.
-func (h *snapshotHandle) read(ctx context.Context, blocks *blockCache, off int64, dst []byte) error {
+func (h *snapshotHandle) read(ctx context.Context, cache *blocks.Cache, off int64, dst []byte) error {
 	for len(dst) > 0 {
 		c, err := h.contentAt(ctx, off)
 		if err != nil {
 			return err
 		}
 		n := min(int64(len(dst)), c.To-off)
-		if err := h.readPage(ctx, blocks, c, off, dst[:n]); err != nil {
+		if err := h.readPage(ctx, cache, c, off, dst[:n]); err != nil {
 			return err
 		}
 		off, dst = off+n, dst[n:]
@@ -116,10 +117,10 @@ func (h *snapshotHandle) read(ctx context.Context, blocks *blockCache, off int64
 
 // readPage fills dst, which lies within the extents of c.
 func (h *snapshotHandle) readPage(
-	ctx context.Context, blocks *blockCache, c *file.Content, off int64, dst []byte,
+	ctx context.Context, cache *blocks.Cache, c *file.Content, off int64, dst []byte,
 ) error {
-	src := blocks.sourceOf(ctx, h.ino, &c.Attr)
-	err := blocks.readContent(ctx, &src, &h.readers, c, off, dst)
+	src := cache.SourceOf(ctx, h.ino, &c.Attr)
+	err := cache.Read(ctx, &src, &h.readers, c, off, dst)
 	if !errors.Is(err, dc.NotFound) {
 		return err
 	}

@@ -228,7 +228,7 @@ func (n *inode) recallStoresLater() {
 	if n.handingLater.Swap(true) {
 		return
 	}
-	n.fs.blocks.background(func(ctx context.Context) {
+	n.fs.async.Go(func(ctx context.Context) {
 		defer n.handingLater.Store(false)
 		n.pages.Contended(time.Now())
 		_ = n.handOverStores(ctx)

@@ -111,7 +111,7 @@ func (f *FS) publishFiles(ctx context.Context, files []*inode) error {
 		return nil
 	}
 	done := make(chan error, 1)
-	f.blocks.background(func(ctx context.Context) {
+	f.async.Go(func(ctx context.Context) {
 		var err error
 		for _, n := range files {
 			err = cmp.Or(err, n.handOver(ctx))

@@ -1,4 +1,4 @@
-package datafs
+package blocks
 
 import (
 	"bytes"
@@ -15,7 +15,7 @@ import (
 
 // shiftedBlocks has block n at offset n of the same random bytes.
 type shiftedBlocks struct {
-	Service
+	Store
 	bytes, fetches atomic.Int64
 }
 
@@ -37,7 +37,7 @@ func (s *shiftedBlocks) ReadBlock(
 func shiftedFile(t *testing.T) (*shiftedBlocks, func(block, off, length int)) {
 	_, files := farFiles(t, 1, 64, dc.MaxBlockBytes, 2)
 	s := &shiftedBlocks{}
-	files[0].fs.blocks.blocks = s
+	files[0].cache.cfg.Store = s
 	return s, func(block, off, length int) {
 		dst := make([]byte, min(length, dc.MaxBlockBytes-off))
 		_, err := files[0].read(t.Context(), int64(block*dc.MaxBlockBytes+off), dst)

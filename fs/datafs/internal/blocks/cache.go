@@ -1,12 +1,12 @@
-package datafs
+package blocks
 
 import (
 	"context"
 	"iter"
 	"sort"
-	"sync"
 	"time"
 
+	"missingos/fs/datafs/internal/background"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -14,26 +14,43 @@ import (
 // maxFetches are under way for one read, and as many ahead of all readers together.
 const maxFetches = 8
 
-// blockCache reads blocks. Those of this node come straight from its store. Of others it fetches chunks, several at a
-// time, and keeps the latest in memory and more on disk. Blocks never change, so nothing in it is ever stale.
-type blockCache struct {
-	blocks  Content
-	node    dc.NodeID
-	worker  bool // blocks are fetched as their reader
-	ctx     context.Context
-	stop    context.CancelFunc
-	running sync.WaitGroup
-	closing sync.RWMutex  // keeps additions to running apart from the wait for it
-	ahead   chan struct{} // a token for each fetch that nobody waits for yet
+// A Store reads blocks, on any node. client.Data is one.
+type Store interface {
+	ReadBlock(
+		ctx context.Context, ino file.Ino, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte,
+	) (int, error)
+	ExpectRead(id file.BlockID, off, n int64)
+}
 
-	disk   diskCache                             // optional
-	permit func(context.Context, file.Ino) error // on a worker
+// Config is what a Cache needs.
+type Config struct {
+	Store  Store
+	Node   dc.NodeID
+	Worker bool // blocks are fetched as their reader
+	Disk   Disk // optional
+	// Permit checks a worker's reader for bytes that no store has checked for it.
+	Permit func(context.Context, file.Ino) error
+	// Background runs the fetches.
+	Background *background.Group
+}
+
+// A Cache reads blocks for all files of a node.
+type Cache struct {
+	cfg   Config
+	ahead chan struct{} // a token for each fetch that nobody waits for yet
 
 	chunkTable
 }
 
-// A source is the file of one read, and how it is read.
-type source struct {
+// New makes an empty Cache.
+func New(cfg Config) *Cache {
+	c := &Cache{cfg: cfg, ahead: make(chan struct{}, maxFetches)}
+	c.regions = map[region][]*chunk{}
+	return c
+}
+
+// A Source is the file of one read, and how it is read.
+type Source struct {
 	ino        file.Ino
 	image      bool // of a disk, and not in a snapshot
 	sequential bool
@@ -62,35 +79,6 @@ type wantedPart struct {
 	fetches bool   // the chunk is fetched for it
 }
 
-func newBlockCache(blocks Content, node dc.NodeID) *blockCache {
-	c := &blockCache{blocks: blocks, node: node, ahead: make(chan struct{}, maxFetches)}
-	c.regions = map[region][]*chunk{}
-	c.ctx, c.stop = context.WithCancel(dc.WithPrincipal(context.Background(), dc.System(node)))
-	return c
-}
-
-func (c *blockCache) close() {
-	c.closing.Lock()
-	c.stop()
-	c.closing.Unlock()
-	c.running.Wait()
-}
-
-// background runs do for dc.OpTimeout at most, and until the room closes.
-func (c *blockCache) background(do func(context.Context)) {
-	c.closing.RLock()
-	defer c.closing.RUnlock()
-	if c.ctx.Err() != nil { // claims are recalled and reclaimed until the client closes, which is later
-		go do(c.ctx)
-		return
-	}
-	c.running.Go(func() {
-		ctx, cancel := context.WithTimeout(c.ctx, dc.OpTimeout)
-		defer cancel()
-		do(ctx)
-	})
-}
-
 // parts cuts what extents in blocks have of [from, to) so that each part lies in one region.
 func parts(extents []file.Extent, from, to int64) iter.Seq[part] {
 	return func(yield func(part) bool) {
@@ -107,7 +95,8 @@ func parts(extents []file.Extent, from, to int64) iter.Seq[part] {
 				p.Len = min(end-off, chunkBytes-p.BlockOff%chunkBytes)
 				start := p.BlockOff - p.BlockOff%chunkBytes
 				own := file.Range{From: max(start, e.BlockOff), To: min(start+chunkBytes, e.BlockOff+e.Len)}
-				if off += p.Len; !yield(part{p, own}) {
+				off += p.Len
+				if !yield(part{p, own}) {
 					return
 				}
 			}
@@ -115,16 +104,16 @@ func parts(extents []file.Extent, from, to int64) iter.Seq[part] {
 	}
 }
 
-func (c *blockCache) isLocal(p part) bool {
+func (c *Cache) isLocal(p part) bool {
 	_, _, ok := c.localRecord(p)
 	return ok
 }
 
 // localRecord finds the copy or data piece on this node that has all of p, and where p begins in it.
-func (c *blockCache) localRecord(p part) (record file.BlockID, off int64, ok bool) {
+func (c *Cache) localRecord(p part) (record file.BlockID, off int64, ok bool) {
 	for _, e := range p.Nodes {
 		h := file.HolderOf(e)
-		if h.Node != c.node {
+		if h.Node != c.cfg.Node {
 			continue
 		}
 		if h.Code == 0 {
@@ -138,9 +127,9 @@ func (c *blockCache) localRecord(p part) (record file.BlockID, off int64, ok boo
 	return record, 0, false
 }
 
-// read puts what extents have of [off, off+len(dst)) into dst. It calls begun when all that it needs is on its way.
-func (c *blockCache) read(
-	ctx context.Context, src *source, extents []file.Extent, off int64, dst []byte, begun func(),
+// readBlocks puts what extents have of [off, off+len(dst)) into dst. It calls begun when all that it needs is on its way.
+func (c *Cache) readBlocks(
+	ctx context.Context, src *Source, extents []file.Extent, off int64, dst []byte, begun func(),
 ) error {
 	var queue []wantedPart
 	defer func() {
@@ -173,10 +162,10 @@ func (c *blockCache) read(
 }
 
 // readPart fills dst with w, from its chunk if it has one.
-func (c *blockCache) readPart(ctx context.Context, src *source, w wantedPart, dst []byte) error {
+func (c *Cache) readPart(ctx context.Context, src *Source, w wantedPart, dst []byte) error {
 	p, ch := w.part, w.chunk
 	if ch == nil {
-		n, err := c.blocks.ReadBlock(ctx, src.ino, p.Block, p.Nodes, p.BlockOff, dst)
+		n, err := c.cfg.Store.ReadBlock(ctx, src.ino, p.Block, p.Nodes, p.BlockOff, dst)
 		return whole(p, n, err)
 	}
 	select {
@@ -189,7 +178,7 @@ func (c *blockCache) readPart(ctx context.Context, src *source, w wantedPart, ds
 	case w.fetches:
 		return ch.err
 	default: // it may have run out of time long before this read does, or been refused to another user or file
-		return c.read(ctx, src, []file.Extent{p.Extent}, p.Off, dst, func() {})
+		return c.readBlocks(ctx, src, []file.Extent{p.Extent}, p.Off, dst, func() {})
 	}
 	if err := c.admit(ctx, src, ch); err != nil {
 		return err
@@ -206,16 +195,17 @@ func whole(p part, got int, err error) error {
 }
 
 // get finds the chunk in which p begins, or begins to fetch it. The caller must leave that chunk.
-func (c *blockCache) get(ctx context.Context, src *source, p part) (w wantedPart, rest part) {
+func (c *Cache) get(ctx context.Context, src *Source, p part) (w wantedPart, rest part) {
 	if c.isLocal(p) {
 		return wantedPart{part: p}, part{}
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if w.chunk = c.findLocked(p); w.chunk == nil {
+	w.chunk = c.findLocked(p)
+	if w.chunk == nil {
 		from, to := c.rangeOf(p, src.sequential || c.missLocked(p.region()))
 		w.chunk, w.fetches = c.addLocked(p, from, to), true
-		c.background(c.fetcherLocked(ctx, *src, w.chunk, p))
+		c.cfg.Background.Go(c.fetcherLocked(ctx, *src, w.chunk, p))
 	}
 	w.chunk.awaited = time.Time{}
 	w.chunk.users++
@@ -225,25 +215,26 @@ func (c *blockCache) get(ctx context.Context, src *source, p part) (w wantedPart
 
 // rangeOf tells what is fetched for p: its region if more of that is likely to be read, and otherwise the units that
 // stores verify. A worker is given only the bytes that the file has.
-func (c *blockCache) rangeOf(p part, more bool) (from, to int64) {
+func (c *Cache) rangeOf(p part, more bool) (from, to int64) {
 	unit := int64(file.ChecksumBytes)
 	if more {
 		unit = chunkBytes
 	}
 	from, to = p.BlockOff/unit*unit, (p.BlockOff+p.Len+unit-1)/unit*unit
-	if c.worker {
+	if c.cfg.Worker {
 		return max(from, p.own.From), min(to, p.own.To)
 	}
 	return from, to
 }
 
 // readAhead has [from, to) of a file fetched, or read from this node's disk, as far as its content is known and the bounds allow, and tells how far that is.
-func (c *blockCache) readAhead(ctx context.Context, src *source, content *file.Content, from, to int64) int64 {
+func (c *Cache) readAhead(ctx context.Context, src *Source, content *file.Content, from, to int64) int64 {
 	to = min(to, content.To)
 	var local []part
 	count := 0
 	for p := range parts(content.Extents, from, to) {
-		if count++; count > maxAwaited || !c.isLocal(p) && !c.fetchAhead(ctx, src, p) {
+		count++
+		if count > maxAwaited || !c.isLocal(p) && !c.fetchAhead(ctx, src, p) {
 			to = p.Off
 			break
 		}
@@ -254,7 +245,7 @@ func (c *blockCache) readAhead(ctx context.Context, src *source, content *file.C
 	expect := func(context.Context) {
 		for _, p := range local {
 			record, off, _ := c.localRecord(p)
-			c.blocks.ExpectRead(record, off, p.Len)
+			c.cfg.Store.ExpectRead(record, off, p.Len)
 		}
 	}
 	if len(local) > 0 {
@@ -267,7 +258,7 @@ func (c *blockCache) readAhead(ctx context.Context, src *source, content *file.C
 }
 
 // fetchAhead tells whether all of p is here or on its way.
-func (c *blockCache) fetchAhead(ctx context.Context, src *source, p part) bool {
+func (c *Cache) fetchAhead(ctx context.Context, src *Source, p part) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for now := time.Now(); p.Len > 0; {
@@ -287,7 +278,7 @@ func (c *blockCache) fetchAhead(ctx context.Context, src *source, p part) bool {
 }
 
 // mayGoAhead takes a token if there is one; goAhead gives it back.
-func (c *blockCache) mayGoAhead() bool {
+func (c *Cache) mayGoAhead() bool {
 	select {
 	case c.ahead <- struct{}{}:
 		return true
@@ -296,22 +287,22 @@ func (c *blockCache) mayGoAhead() bool {
 	}
 }
 
-func (c *blockCache) goAhead(do func(context.Context)) {
-	c.background(func(ctx context.Context) {
+func (c *Cache) goAhead(do func(context.Context)) {
+	c.cfg.Background.Go(func(ctx context.Context) {
 		defer func() { <-c.ahead }()
 		do(ctx)
 	})
 }
 
 // fetcherLocked returns what fetches the chunk of p for the reader of ctx. It may outlast that read.
-func (c *blockCache) fetcherLocked(ctx context.Context, src source, ch *chunk, p part) func(context.Context) {
+func (c *Cache) fetcherLocked(ctx context.Context, src Source, ch *chunk, p part) func(context.Context) {
 	who, _ := dc.PrincipalOf(ctx)
 	snapshot := file.SnapshotOf(ctx)
-	if c.worker {
+	if c.cfg.Worker {
 		ch.readers = []readerKey{src.reader}
 	}
 	return func(ctx context.Context) {
-		if c.worker {
+		if c.cfg.Worker {
 			ctx = file.WithOffset(file.WithSnapshot(dc.WithPrincipal(ctx, who), snapshot), p.Off)
 		}
 		data, err := c.load(ctx, src, ch, p.Nodes)

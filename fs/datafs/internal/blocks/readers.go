@@ -1,4 +1,4 @@
-package datafs
+package blocks
 
 import (
 	"sync"
@@ -14,8 +14,8 @@ const (
 	disorder = 1 * dc.MiB
 )
 
-// readers tells sequential readers of a file from others, by where they read: the kernel's own reads belong to no handle in particular.
-type readers struct {
+// Readers tells sequential readers of a file from others, by where they read: the kernel's own reads belong to no handle in particular.
+type Readers struct {
 	mu    sync.Mutex
 	all   [maxReaders]reader
 	reads uint64
@@ -36,7 +36,7 @@ type window struct {
 }
 
 // follow takes in a read of [off, end). Twice as much is read ahead as has been read in order, so that who stops has wasted little.
-func (rs *readers) follow(off, end int64) window {
+func (rs *Readers) follow(off, end int64) window {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	rs.reads++
@@ -61,7 +61,7 @@ func (rs *readers) follow(off, end int64) window {
 }
 
 // reached notes how much of w has been read ahead; the rest is offered again with the next read.
-func (rs *readers) reached(w window, to int64) {
+func (rs *Readers) reached(w window, to int64) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	if r := &rs.all[w.reader]; r.last == w.read {

@@ -1,4 +1,4 @@
-package datafs
+package blocks
 
 import (
 	"context"
@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"missingos/fs/datafs/internal/background"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -15,7 +16,7 @@ const fetchTakes = 10 * time.Millisecond
 
 // farBlocks has blocks of any name, each full of its number, and counts what it is asked.
 type farBlocks struct {
-	Service
+	Store
 	mu                    sync.Mutex
 	fetches, now, highest int
 	expected              int64
@@ -46,24 +47,38 @@ func (s *farBlocks) ExpectRead(_ file.BlockID, _, n int64) {
 	s.expected += n
 }
 
+// A farFile is read as datafs reads an open file that has no buffered writes.
+type farFile struct {
+	cache   *Cache
+	content *file.Content
+	readers Readers
+}
+
+func (f *farFile) read(ctx context.Context, off int64, dst []byte) (int, error) {
+	dst = dst[:min(int64(len(dst)), f.content.Attr.Size-off)]
+	src := f.cache.SourceOf(ctx, 0, &f.content.Attr)
+	return len(dst), f.cache.Read(ctx, &src, &f.readers, f.content, off, dst)
+}
+
 // farFiles gives files of node 1, each of so many extents of a length, in blocks of their own on a node.
-func farFiles(t *testing.T, files, extents int, length int64, on dc.NodeID) (*farBlocks, []*inode) {
+func farFiles(t *testing.T, files, extents int, length int64, on dc.NodeID) (*farBlocks, []*farFile) {
 	s := &farBlocks{}
-	f := &FS{shared: &shared{cfg: Config{Service: s}, blocks: newBlockCache(s, 1)}}
-	t.Cleanup(f.blocks.close)
-	var all []*inode
+	fetches := background.New(1)
+	t.Cleanup(fetches.Close)
+	cache := New(Config{Store: s, Node: 1, Background: fetches})
+	var all []*farFile
 	for range files {
 		c := &file.Content{Attr: file.Attr{Size: int64(extents) * length}, To: 1 << 62}
 		for i := range extents {
 			c.Extents = append(c.Extents, file.Extent{Off: int64(i) * length, Len: length, Block: file.BlockID{Boot: uint32(len(all)), Seq: uint64(i)}, Nodes: []dc.NodeID{on}})
 		}
-		all = append(all, &inode{fs: f, content: c})
+		all = append(all, &farFile{cache: cache, content: c})
 	}
 	return s, all
 }
 
 // readFar reads [from, to) in pieces and tells how long that took.
-func readFar(t *testing.T, n *inode, from, to int64, piece int) time.Duration {
+func readFar(t *testing.T, n *farFile, from, to int64, piece int) time.Duration {
 	began, dst := time.Now(), make([]byte, piece)
 	for off, length := from, n.content.Extents[0].Len; off < to; off += int64(piece) {
 		got, err := n.read(t.Context(), off, dst)
@@ -117,7 +132,7 @@ func TestManyReadersDoNotPushOutEachOthersChunks(t *testing.T) {
 			})
 		}
 		all.Wait()
-		if kept := files[0].fs.blocks.bytes; s.fetches != readers*chunks || kept > maxCachedBytes {
+		if kept := files[0].cache.bytes; s.fetches != readers*chunks || kept > maxCachedBytes {
 			t.Errorf("%d fetches of %d chunks, %d kept", s.fetches, readers*chunks, kept)
 		}
 	})

@@ -1,4 +1,4 @@
-package datafs
+package blocks
 
 import (
 	"container/list"
