@@ -33,8 +33,8 @@ func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrO
 	if st != fuse.OK {
 		return st
 	}
-	f.trash.note(a)
-	f.quotas.note(a)
+	f.trash.Note(a)
+	f.quotas.Note(a)
 	if keeps && a.IsDir() {
 		a.Mtime = f.kernel.CheckListing(a)
 	}
@@ -234,7 +234,7 @@ func (f *FS) StatFs(cancel <-chan struct{}, h *fuse.InHeader, out *fuse.StatfsOu
 		Files: uint64(sp.Inodes) + inodesLeft, Ffree: inodesLeft, Bsize: fuseattr.BlockBytes, Frsize: fuseattr.BlockBytes, NameLen: nameMax,
 	}
 	if refused == nil {
-		f.showQuotas(ctx, file.Ino(h.NodeId), out)
+		f.quotas.StatFs(ctx, file.Ino(h.NodeId), out)
 	}
 	return fuse.OK
 }

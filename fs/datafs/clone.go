@@ -39,11 +39,11 @@ func (f *FS) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (ui
 	if err := from.inode.flush(ctx); err != nil && dc.KindOf(err) != dc.Stale {
 		return 0, f.req.Status(ctx, err)
 	}
-	room, err := to.inode.reserveCopy(ctx, &c)
+	room, err := to.inode.quota.ReserveCopy(ctx, &c)
 	if err != nil {
 		return 0, f.req.Status(ctx, err)
 	}
-	defer room.release()
+	defer room.Release()
 	if err := to.beforeChange(ctx, &in.InHeader); err != nil {
 		return 0, f.req.Status(ctx, err)
 	}

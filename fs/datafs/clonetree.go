@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"missingos/fs/datafs/internal/quota"
 	"missingos/fs/datafs/internal/service"
 	"missingos/fs/internal/caller"
 	"missingos/fs/synth"
@@ -34,14 +35,14 @@ func (f *FS) cloneTree(ctx context.Context, dir file.Ino, args []string) error {
 	if err := f.publishDirty(bounded); err != nil {
 		return err
 	}
-	first, err := f.reserveIn(bounded, dir, file.Amount{Files: 1}) // a full quota refuses before anything is copied
-	if first.release(); err != nil {
+	first, err := f.quotas.ReserveIn(bounded, dir, file.Amount{Files: 1}) // a full quota refuses before anything is copied
+	if first.Release(); err != nil {
 		return err
 	}
-	var room reservation
-	defer func() { room.releaseCounted(ctx) }()
+	var room quota.Reservation
+	defer func() { room.ReleaseCounted(ctx) }()
 	c.Admit = func(size file.Amount) (err error) {
-		room, err = f.reserveClone(ctx, dir, size)
+		room, err = f.quotas.ReserveClone(ctx, dir, size)
 		return err
 	}
 	return cloner.CloneTree(synth.WithinGrants(ctx), c)

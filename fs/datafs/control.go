@@ -147,9 +147,7 @@ func (f *FS) removeTree(ctx context.Context, dir file.Ino, args []string) error 
 	if err := f.keepOrder(ctx, nil); err != nil {
 		return err
 	}
-	gone, err := f.unlinkTree(ctx, dir, name)
-	f.lostName(gone)
-	return err
+	return f.unlinkTree(ctx, dir, name)
 }
 
 // oneName decodes the only argument of a command.

@@ -149,7 +149,7 @@ func (f *FS) asksForSeveralCopies(ctx context.Context, a file.Attr) bool {
 			return false
 		}
 		if dir.Settings.Replicas != 0 || dir.Ino == file.Root {
-			return dir.Settings.Replicas != 1 && !f.inTrash(ctx, dir).IsTrash
+			return dir.Settings.Replicas != 1 && !f.trash.Around(ctx, dir).IsTrash
 		}
 	}
 	return false

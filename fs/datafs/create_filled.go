@@ -35,16 +35,16 @@ func (f *FS) createFilled(ctx context.Context, dir file.Ino, args []string) erro
 	if err := f.keepOrder(ctx, nil); err != nil {
 		return err
 	}
-	room, err := f.reserveIn(ctx, dir, file.Amount{Files: 1, Bytes: int64(len(m.Fill.Data))})
+	room, err := f.quotas.ReserveIn(ctx, dir, file.Amount{Files: 1, Bytes: int64(len(m.Fill.Data))})
 	if err != nil {
 		return err
 	}
-	defer room.release()
+	defer room.Release()
 	a, _, err := f.cfg.Service.Make(ctx, m)
 	if err != nil {
 		return err
 	}
-	f.quotas.note(a)
+	f.quotas.Note(a)
 	return f.syncDeferred(ctx, dir)
 }
 

@@ -53,7 +53,7 @@ func (f Files) makeDiskImage(ctx context.Context, dir file.Ino) (file.Attr, erro
 	if err := cmp.Or(f.fs.rights.Permit(ctx, create), checkRootsTask(ctx, a, fuse.W_OK|fuse.X_OK)); err != nil {
 		return a, err
 	}
-	a, _, err = f.fs.makeInQuota(ctx, file.Make{
+	a, _, err = f.fs.quotas.Make(ctx, file.Make{
 		Dir: dir, Name: file.DiskImage, Mode: file.Regular | 0o600, Exclusive: true, Disk: true,
 	})
 	return a, err

@@ -38,11 +38,11 @@ func (f *FS) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status
 	}
 	fills := !punches && n.hasByteQuota(ctx)
 	if fills {
-		room, err := n.reserveRange(ctx, off, end-off)
+		room, err := n.quota.ReserveRange(ctx, off, end-off)
 		if err != nil {
 			return f.req.Status(ctx, err)
 		}
-		defer room.release()
+		defer room.Release()
 	}
 	if err := h.beforeChange(ctx, &in.InHeader); err != nil {
 		return f.req.Status(ctx, err)

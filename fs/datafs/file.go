@@ -168,7 +168,7 @@ func (f *FS) makeOpen(
 	if err := f.keepOrder(ctx, nil); err != nil {
 		return nil, a, false, err
 	}
-	a, existed, err = f.makeInQuota(ctx, m)
+	a, existed, err = f.quotas.Make(ctx, m)
 	by.Opened(a.Ino)
 	return by, a, existed, err
 }

@@ -118,11 +118,11 @@ func (f *FS) write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint3
 		return 0, f.req.Status(ctx, dc.Errorf(dc.TooLarge, "write", h.inode.ino.String(),
 			"offset %d is beyond the limit of %d for a file", in.Offset, int64(file.MaxFileBytes)))
 	}
-	room, length, err := h.inode.reserveWrite(ctx, in, int64(len(data)))
+	room, length, err := h.inode.quota.ReserveWrite(ctx, in, int64(len(data)))
 	if err != nil {
 		return 0, f.req.Status(ctx, err)
 	}
-	defer room.release()
+	defer room.Release()
 	data = data[:length]
 	defer h.inode.beginWrite()()
 	if in.WriteFlags&fuse.WRITE_CACHE != 0 {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"log/slog"
 	"path/filepath"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -13,10 +12,13 @@ import (
 
 	"missingos/fs/datafs/internal/background"
 	"missingos/fs/datafs/internal/blocks"
+	"missingos/fs/datafs/internal/holders"
 	"missingos/fs/datafs/internal/kernelcache"
 	"missingos/fs/datafs/internal/permit"
+	"missingos/fs/datafs/internal/quota"
 	"missingos/fs/datafs/internal/request"
 	"missingos/fs/datafs/internal/service"
+	"missingos/fs/datafs/internal/trash"
 	"missingos/fs/datafs/internal/twins"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
@@ -123,8 +125,9 @@ type shared struct {
 	kernels    kernelcache.Set
 	started    time.Time
 	misses     missedNames
-	trash      trashUse
-	quotas     quotaAccounts
+	trash      *trash.Trashes
+	volumes    *holders.Holders
+	quotas     *quota.Accounts
 	blocks     *blocks.Cache
 	async      *background.Group
 	stopping   atomic.Bool // see PrepareUnmount
@@ -170,6 +173,8 @@ func New(cfg Config) *FS {
 		ID: cfg.Node, Worker: cfg.Worker, Formats: cfg.Formats, Log: cfg.Log,
 	}
 	s.rights = permit.New(cfg.Auth, s.node.Features)
+	s.trash, s.volumes = trash.New(s.node), holders.New(s.node, cfg.Volumes)
+	s.quotas = quota.New(s.node, s.trash, quotaCore{s})
 	f := s.view(cfg.Door, false)
 	f.firstOpen, f.losses = make(chan struct{}, 1), newLosses(cfg.Log)
 	f.life, f.first, f.tasksAdopted = ctx, f.last, make(chan struct{})
@@ -222,42 +227,6 @@ func (f *FS) Init(s *fuse.Server) {
 }
 
 func (f *FS) String() string { return "datafs" }
-
-// Flush everything that has been dirty for at least age.
-func (f *FS) flushAll(ctx context.Context, age time.Duration) error {
-	return f.flushWhere(ctx, func(n *inode) bool { return n.dirtySince(age) })
-}
-
-func (f *FS) flushWhere(ctx context.Context, wanted func(*inode) bool) error {
-	f.mu.Lock()
-	all := make([]*inode, 0, len(f.inodes))
-	for _, n := range f.inodes {
-		all = append(all, n)
-	}
-	f.mu.Unlock()
-	all = slices.DeleteFunc(all, func(n *inode) bool { return !wanted(n) })
-	var first error
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-	turns := make(chan struct{}, flushWorkers)
-	for _, n := range all {
-		turns <- struct{}{}
-		wg.Go(func() {
-			defer func() { <-turns }()
-			one, cancel := context.WithTimeout(ctx, dc.OpTimeout)
-			defer cancel()
-			if err := n.flush(one); err != nil {
-				mu.Lock()
-				defer mu.Unlock()
-				if first == nil {
-					first = err
-				}
-			}
-		})
-	}
-	wg.Wait()
-	return first
-}
 
 // background publishes data that its writer keeps to itself.
 func (f *FS) background(ctx context.Context) {
@@ -325,20 +294,4 @@ func (f origin) Prepare(ctx context.Context, h *fuse.InHeader) context.Context {
 		ctx = dc.WithFence(ctx, f.fence)
 	}
 	return ctx
-}
-
-// open gives the state of an inode that is open here, or nil.
-func (f *FS) open(ino file.Ino) *inode {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.inodes[ino]
-}
-
-// saw corrects an attribute just heard by what this node knows better, and lets the inode's state know.
-func (f *FS) saw(a file.Attr) file.Attr {
-	f.quotas.note(a)
-	if n := f.open(a.Ino); n != nil {
-		return n.saw(a)
-	}
-	return a
 }

@@ -86,7 +86,7 @@ func (i *Image) write(ctx context.Context, p []byte, off int64) error {
 	if err != nil {
 		return err
 	}
-	defer room.release()
+	defer room.Release()
 	who, _ := dc.PrincipalOf(ctx)
 	err = i.handle.inode.write(ctx, who, i.handle, false, off, p)
 	if err == nil && i.space.journal != nil {

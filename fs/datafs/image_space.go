@@ -8,6 +8,7 @@ import (
 
 	"missingos/fs/datafs/internal/extents"
 	"missingos/fs/datafs/internal/journal"
+	"missingos/fs/datafs/internal/quota"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -28,7 +29,7 @@ type imageSpace struct {
 }
 
 // admitLocked finds room for a write in the quotas, and notes whether it makes the filesystem grow.
-func (i *Image) admitLocked(ctx context.Context, p []byte, off int64) (_ reservation, err error) {
+func (i *Image) admitLocked(ctx context.Context, p []byte, off int64) (_ quota.Reservation, err error) {
 	n, s := i.handle.inode, i.space
 	if !n.dirtySince(0) {
 		s.grows, s.announced = false, nil
@@ -48,7 +49,7 @@ func (i *Image) admitLocked(ctx context.Context, p []byte, off int64) (_ reserva
 	}
 	if !metadata {
 		s.grows = true
-		return n.reserveRange(ctx, off, int64(len(p)))
+		return n.quota.ReserveRange(ctx, off, int64(len(p)))
 	}
 	if s.grows = s.grows || len(s.announced) > maxAnnounced; !s.grows {
 		s.announced = append(s.announced, announced...)
@@ -58,10 +59,9 @@ func (i *Image) admitLocked(ctx context.Context, p []byte, off int64) (_ reserva
 
 // reserveAnnouncedLocked finds room for new metadata as it enters the journal. Later it cannot be refused, since every
 // mount would replay it.
-func (i *Image) reserveAnnouncedLocked(ctx context.Context, announced []int64) (reservation, error) {
+func (i *Image) reserveAnnouncedLocked(ctx context.Context, announced []int64) (quota.Reservation, error) {
 	n := i.handle.inode
-	quotas, most := n.growth(ctx, -1, int64(len(announced))*i.space.journal.BlockBytes())
-	room, refusal := n.fs.reserve(ctx, n.ino, quotas.Dirs(), file.Amount{Bytes: most})
+	room, refusal := n.quota.ReserveNew(ctx, int64(len(announced))*i.space.journal.BlockBytes())
 	if refusal == nil {
 		return room, nil
 	}
@@ -69,7 +69,7 @@ func (i *Image) reserveAnnouncedLocked(ctx context.Context, announced []int64) (
 	if err != nil || len(added) == 0 {
 		return nil, err
 	}
-	return n.reserveRange(ctx, added[0], i.space.journal.BlockBytes())
+	return n.quota.ReserveRange(ctx, added[0], i.space.journal.BlockBytes())
 }
 
 // skipStored sorts offsets, and returns them from the first that is in a hole, or at which it has failed.

@@ -13,6 +13,7 @@ import (
 
 	"missingos/fs/datafs/internal/blocks"
 	"missingos/fs/datafs/internal/pagecache"
+	"missingos/fs/datafs/internal/quota"
 	"missingos/fs/datafs/internal/request"
 	"missingos/fs/datafs/internal/writes"
 	"missingos/srv/dc"
@@ -38,6 +39,7 @@ type inode struct {
 	readers  blocks.Readers
 	pages    pagecache.File[*FS]
 	activity activity
+	quota    quota.File
 
 	inodeClaims
 	inodeRestart
@@ -62,7 +64,6 @@ type inode struct {
 	sending       int // early blocks under way
 	unsynced      unsyncedBlocks
 	copies        copyChecks
-	quotas        inodeQuotas
 	nameless      bool
 	cachedHandles map[*handle]struct{}
 }
@@ -80,7 +81,7 @@ func (f *FS) acquire(c *file.Content) *inode {
 		n.loading, n.reserving = make(chan struct{}, 1), make(chan struct{}, 1)
 		n.noting = make(chan struct{}, 1)
 		n.unsynced.opened(c.Attr)
-		n.quotas = inodeQuotas{counted: c.Attr.Quotas, limits: c.Attr.Quotas, base: c.Attr.Allocated}
+		n.quota.Open(f.quotas, quotaInode{n}, c.Attr)
 		if slices.Contains(f.recalled, n.ino) {
 			n.pages.Share()
 		}
@@ -104,7 +105,7 @@ func (f *FS) release(n *inode) (last bool) {
 	}
 	n.forgetPagesRecord()
 	f.losses.pages.closed(f.losses.table.Load(), n.ino)
-	f.quotas.setTrashed(n, false)
+	n.quota.Close()
 	if n.dirtySince(0) {
 		n.turn <- struct{}{} // whoever has it is done within dc.OpTimeout
 		n.mu.Lock()
@@ -117,6 +118,13 @@ func (f *FS) release(n *inode) (last bool) {
 	delete(f.inodes, n.ino)
 	f.released.Broadcast()
 	return true
+}
+
+// attr returns the attributes that were heard last, without what is buffered.
+func (n *inode) attr() file.Attr {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.last
 }
 
 // learn takes in content just heard, unless something newer is known.

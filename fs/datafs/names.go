@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/datafs/internal/fuseattr"
+	"missingos/fs/datafs/internal/trash"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -43,8 +44,8 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 		return f.req.Status(ctx, err)
 	}
 	f.req.Reached()
-	f.trash.note(a)
-	f.quotas.note(a)
+	f.trash.Note(a)
+	f.quotas.Note(a)
 	f.indexNames.note(a.Ino, name)
 	n := f.open(a.Ino)
 	if n != nil {
@@ -95,7 +96,7 @@ func (f *FS) make(cancel <-chan struct{}, h *fuse.InHeader, m file.Make, out *fu
 	m.Dir, m.Exclusive, m.Image = file.Ino(h.NodeId), true, fuseattr.ImageOwnerOf(f.door.Guest(), h.Owner)
 	ctx, change := f.kernel.ChangeName(ctx, m.Dir, m.Name)
 	defer change.End(&st)
-	a, _, err := f.makeInQuota(ctx, m)
+	a, _, err := f.quotas.Make(ctx, m)
 	if err != nil {
 		return f.req.Status(ctx, err)
 	}
@@ -115,11 +116,11 @@ func (f *FS) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fus
 	if err := f.publishForName(ctx, "link", name, file.Ino(in.Oldnodeid)); err != nil {
 		return f.req.Status(ctx, err)
 	}
-	room, err := f.reserveLink(ctx, file.Ino(in.Oldnodeid), file.Ino(in.NodeId))
+	room, err := f.quotas.ReserveLink(ctx, file.Ino(in.Oldnodeid), file.Ino(in.NodeId))
 	if err != nil {
 		return f.req.Status(ctx, err)
 	}
-	defer room.release()
+	defer room.Release()
 	ctx, change := f.kernel.ChangeName(ctx, file.Ino(in.NodeId), name)
 	defer change.End(&st)
 	a, err := f.cfg.Service.Link(ctx, file.Ino(in.Oldnodeid), file.Ino(in.NodeId), name)
@@ -167,9 +168,23 @@ func (f *FS) remove(cancel <-chan struct{}, h *fuse.InHeader, name string, rmdir
 	}
 	ctx, change := f.kernel.ChangeName(ctx, file.Ino(h.NodeId), name)
 	defer change.End(&st)
-	gone, err := f.unlink(ctx, file.Ino(h.NodeId), name, rmdir)
+	if err := f.volumes.CheckNotMounted(ctx, file.Ino(h.NodeId), name); err != nil {
+		return f.req.Status(ctx, err)
+	}
+	gone, err := f.trash.Unlink(ctx, file.Ino(h.NodeId), name, rmdir)
 	f.lostName(gone)
 	return f.req.Status(ctx, err)
+}
+
+// unlinkTree removes a name of any kind, into the trash if there is one. The kernel is then shown a directory's new
+// place: rename(2) fails with ESTALE if it is the first to find a directory under another parent.
+func (f *FS) unlinkTree(ctx context.Context, dir file.Ino, name string) error {
+	gone, top, err := f.trash.RemoveTree(ctx, dir, name)
+	if moves := f.node.Moves; moves != nil && err == nil && top.IsDir() && !f.guest && f.kernel.Knows(top.Ino) {
+		f.followMove(f.node.AsDaemon(ctx), moves, top.Ino)
+	}
+	f.lostName(gone)
+	return err
 }
 
 // lostName notes that an inode has no name any more, so that its last release is reported soon.
@@ -187,6 +202,12 @@ func (f *FS) lostName(gone file.Ino) {
 	}
 }
 
+// A renameEnd is one of the two names of a rename.
+type renameEnd struct {
+	dir  file.Ino
+	name string
+}
+
 // Rename implements fuse.RawFileSystem. What was written to a file is published before its new name is: the habit of writing
 // a temporary file and renaming it over the old one never shows an empty file, nor after a power cut one that is lost.
 func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName string) (st fuse.Status) {
@@ -196,7 +217,7 @@ func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName str
 	}
 	ctx, stop, err := f.beginChange(cancel, &in.InHeader)
 	defer stop()
-	defer room.releaseCounted(ctx)
+	defer room.ReleaseCounted(ctx)
 	if err != nil {
 		return f.req.Status(ctx, err)
 	}
@@ -210,7 +231,7 @@ func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName str
 		err = f.prepareMove(ctx, to, from, in.Flags)
 	}
 	if err == nil {
-		ctx, err = f.replacing(ctx, in, newName)
+		ctx, err = f.trash.Replacing(ctx, in, newName)
 	}
 	if err != nil {
 		return f.req.Status(ctx, err)
@@ -231,13 +252,13 @@ func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName str
 
 // prepareMove sees to it that what has the name from is complete, and as safe as the file whose place it takes.
 func (f *FS) prepareMove(ctx context.Context, from, to renameEnd, flags uint32) error {
-	if from.dir != to.dir && f.isTrashed(ctx, to.dir) && !f.isTrashed(ctx, from.dir) {
-		return errNameInTrash
+	if from.dir != to.dir && f.trash.Holds(ctx, to.dir) && !f.trash.Holds(ctx, from.dir) {
+		return trash.ErrNewName
 	}
 	if err := f.publishForRename(ctx, from.dir, from.name); err != nil || flags&unix.RENAME_NOREPLACE != 0 {
 		return err
 	}
-	if err := f.checkNotMounted(ctx, to.dir, to.name); err != nil {
+	if err := f.volumes.CheckNotMounted(ctx, to.dir, to.name); err != nil {
 		return err
 	}
 	if err := f.replicateReplacing(ctx, from, to); err != nil {

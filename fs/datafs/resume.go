@@ -151,9 +151,7 @@ func (n *inode) resume(s savedFile) {
 		n.content = nil
 		n.unloaded.Store(true)
 	}
-	if len(s.Limits) > 0 {
-		n.quotas = inodeQuotas{limits: file.NewQuotas(s.Limits), base: s.Base}
-	}
+	n.quota.Resume(s.Limits, s.Base)
 }
 
 func (f *FS) resumeHandle(n *inode, s savedHandle) *handle {
@@ -278,7 +276,7 @@ func (h *handle) load() error {
 		return err
 	}
 	f.cfg.Service.Closed(n.ino)
-	f.quotas.note(c.Attr)
+	f.quotas.Note(c.Attr)
 	n.learn(&c)
 	n.mu.Lock()
 	n.unsynced.opened(c.Attr)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"missingos/fs/datafs/internal/quota"
 	"missingos/fs/datafs/internal/rollback"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
@@ -32,7 +33,7 @@ func (f *FS) rollBack(ctx context.Context, dir file.Ino, args []string) error {
 	if err != nil {
 		return dc.Wrap(err, "rollback", name)
 	}
-	return f.withoutHolders(ctx, dir, func(ctx context.Context) error {
+	return f.volumes.Exclude(ctx, dir, func(ctx context.Context) error {
 		return f.restoreSnapshot(ctx, service, cloner, old, progress)
 	})
 }
@@ -45,12 +46,12 @@ func (f *FS) restoreSnapshot(
 	if err != nil {
 		return dc.Wrap(err, "rollback", name)
 	}
-	var room reservation
+	var room quota.Reservation
 	plan, err := rollback.NewPlan(ctx, service, old, undo, progress)
 	if err == nil && plan.Growth != (file.Amount{}) {
-		room, err = f.reserveClone(ctx, dir, plan.Growth)
+		room, err = f.quotas.ReserveClone(ctx, dir, plan.Growth)
 	}
-	defer room.releaseCounted(ctx)
+	defer room.ReleaseCounted(ctx)
 	if err == nil {
 		err = f.checkQuotasBelow(ctx, plan.Below)
 	}
@@ -76,9 +77,9 @@ func (f *FS) restoreSnapshot(
 func (f *FS) checkQuotasBelow(ctx context.Context, growth map[file.Ino]file.Amount) error {
 	for dir, need := range growth {
 		ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
-		room, err := f.reserve(ctx, dir, []file.Ino{dir}, need)
+		err := f.quotas.CheckRoom(ctx, dir, need)
 		cancel()
-		if room.release(); err != nil {
+		if err != nil {
 			return err
 		}
 	}
@@ -118,13 +119,11 @@ type liveTree struct {
 }
 
 func (t liveTree) Remove(ctx context.Context, dir file.Ino, name string) error {
-	gone, err := t.f.unlinkTree(ctx, dir, name)
-	t.f.lostName(gone)
-	return err
+	return t.f.unlinkTree(ctx, dir, name)
 }
 
 func (t liveTree) Replace(ctx context.Context, dir file.Ino, from, to string) error {
-	ctx, err := t.f.discarding(ctx, dir, dir)
+	ctx, err := t.f.trash.Discarding(ctx, dir, dir)
 	if err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package datafs
 
 import (
+	"missingos/fs/datafs/internal/holders"
 	"missingos/fs/datafs/internal/permit"
 	"missingos/fs/datafs/internal/service"
 	"missingos/srv/dc/file"
@@ -38,6 +39,8 @@ type (
 
 	// Auth is this node's copy of the policy and of its logins. cache.Cache is one.
 	Auth = permit.Auth
+	// VolumeHolders lists the exclusive volumes that tasks hold. client.Jobs is one.
+	VolumeHolders = holders.Lister
 )
 
 // features are like [service.Features], but only this package uses them.

@@ -44,7 +44,7 @@ func (f *FS) configure(ctx context.Context, dir file.Ino, change file.Settings) 
 		return err
 	}
 	if change.QuotaBytes != 0 || change.QuotaFiles != 0 {
-		return f.setQuota(ctx, service, dir, change)
+		return f.quotas.Set(ctx, dir, change)
 	}
 	return service.Configure(ctx, dir, change)
 }

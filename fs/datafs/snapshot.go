@@ -2,24 +2,12 @@ package datafs
 
 import (
 	"context"
-	"maps"
-	"slices"
 	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
 )
-
-// publishDirty publishes what has been written on this node, so that a snapshot or a clone has it.
-func (f *FS) publishDirty(ctx context.Context) error {
-	f.recallAllStores(ctx)
-	f.mu.Lock()
-	open := slices.Collect(maps.Values(f.inodes))
-	f.mu.Unlock()
-	dirty := slices.DeleteFunc(open, func(n *inode) bool { return !n.dirtySince(0) })
-	return unlessRefused(f.publishFiles(ctx, dirty))
-}
 
 // takeSnapshot runs the command snapshot. Its ctx has no deadline.
 func (f *FS) takeSnapshot(ctx context.Context, dir file.Ino, args []string) error {

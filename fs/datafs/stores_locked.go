@@ -3,7 +3,6 @@ package datafs
 import (
 	"context"
 	"errors"
-	"maps"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -201,18 +200,6 @@ func (n *inode) closeStores(ctx context.Context) {
 	if !n.pages.Mappable() && n.pages.BeginHandOver() {
 		_ = n.fs.cfg.Service.Unlock(ctx, n.storesNote()) // it fails only for a part of a range
 		n.pages.EndHandOver(true)
-	}
-}
-
-// recallAllStores is recallStores for all files that have some.
-func (f *FS) recallAllStores(ctx context.Context) {
-	f.mu.Lock()
-	open := slices.Collect(maps.Values(f.inodes))
-	f.mu.Unlock()
-	for _, n := range open {
-		if n.pages.Postponed() != 0 {
-			n.recallStores(ctx)
-		}
 	}
 }
 

@@ -36,7 +36,7 @@ type savedFile struct {
 	Paged    uint64      `json:",omitempty"` // see pagecache.Conn.Version
 	Pages    []savedPage `json:",omitempty"`
 	Nameless bool        `json:",omitempty"`
-	// Of a file in the trash: see inodeQuotas.
+	// Of a file in the trash: see quota.File.Save.
 	Limits []uint64 `json:",omitempty"`
 	Base   int64    `json:",omitempty"`
 
@@ -194,9 +194,7 @@ func (n *inode) save(p *connPages, room *int) savedFile {
 	if n.pages.Postponed() != 0 {
 		s.Postponed = n.last.Version
 	}
-	if q := n.quotas; q.limits != q.counted {
-		s.Limits, s.Base = dc.ConvertIDs[uint64](q.limits.Dirs()), q.base
-	}
+	s.Limits, s.Base = n.quota.Save()
 	return s
 }
 

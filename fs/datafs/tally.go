@@ -66,3 +66,37 @@ func (s *tallySource) Next(ctx context.Context) ([]byte, error) {
 	}
 	return s.form(append(pairs, s.disk...)), nil
 }
+
+// A quotaTallier answers for a directory from the counts of its quota. It scans only while those are incomplete.
+type quotaTallier struct {
+	file.Tallier
+	fs    *FS
+	dir   file.Ino
+	usage file.QuotaUsage
+}
+
+func (q *quotaTallier) Run(ctx context.Context) (_ file.Tally, err error) {
+	bounded, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+	defer cancel()
+	if err := q.fs.rights.Permit(bounded, file.Access{Ino: q.dir, Name: ".", Want: file.MayRead, Subtree: true}); err != nil {
+		return file.Tally{}, err
+	}
+	if q.usage, err = q.fs.quotas.Usage(bounded, q.dir); err != nil {
+		return file.Tally{}, err
+	}
+	u := q.usage
+	if u.Counting || u.Removing || u.Limit == (file.Amount{}) {
+		return q.Tallier.Run(ctx)
+	}
+	u.Sum.Add(file.Tally{Files: 1, Dirs: 1})
+	return u.Sum, nil
+}
+
+// pairs returns the lines that .dc/stat has only for a directory with a quota.
+func (q *quotaTallier) pairs() []synth.Pair {
+	return []synth.Pair{
+		{Key: "quota_bytes", Value: q.usage.Limit.Bytes},
+		{Key: "quota_files", Value: q.usage.Limit.Files},
+		{Key: "quota_counting", Value: q.usage.Counting},
+	}
+}

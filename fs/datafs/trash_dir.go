@@ -31,7 +31,7 @@ func (f *FS) lookupTrash(
 	if err != nil || a.Trash == 0 {
 		return f.req.Status(ctx, err), err != nil
 	}
-	f.trash.note(a)
+	f.trash.Note(a)
 	if a, err = f.cfg.Service.Stat(ctx, a.Trash, 0); err == nil {
 		fuseattr.FillEntry(f.door.Guest(), out, a)
 	}

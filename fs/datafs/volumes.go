@@ -208,23 +208,6 @@ func ignoreExists(err error) error {
 	return err
 }
 
-// FirstBelow returns the first of some volumes that lies in the directory of top, or nil. It looks as the daemon.
-func (f Files) FirstBelow(ctx context.Context, top *work.Volume, volumes []*work.Volume) (*work.Volume, error) {
-	ctx, dir := f.fs.node.AsDaemon(ctx), file.Ino(top.Ino)
-	if first, err := f.fs.cfg.Service.List(ctx, dir, "", 1); err != nil || len(first) == 0 {
-		return nil, err
-	}
-	parents := f.fs.node.NewAncestry()
-	for _, v := range volumes {
-		if above, err := parents.Path(ctx, file.Ino(v.Ino)); err != nil {
-			return nil, err
-		} else if slices.Contains(above, dir) {
-			return v, nil
-		}
-	}
-	return nil, nil
-}
-
 // BeginTask names the first attempt of a task's connection. handedOver says that the daemon which has served it before
 // has stopped cleanly. A volume that is a file counts as open from now on, so that it outlives its name.
 func (f *FS) BeginTask(g *synth.Guest, handedOver bool) {
@@ -237,4 +220,19 @@ func (f *FS) BeginTask(g *synth.Guest, handedOver bool) {
 			f.volumeFiles = append(f.volumeFiles, file.Ino(v.Ino))
 		}
 	}
+}
+
+// FirstBelow returns the first of some volumes that lies in the directory of top, or nil. It looks as the daemon.
+func (f Files) FirstBelow(ctx context.Context, top *work.Volume, volumes []*work.Volume) (*work.Volume, error) {
+	return f.fs.volumes.FirstBelow(ctx, top, volumes)
+}
+
+// RollingBack tells whether any node is rolling back a volume, a part of it, or a directory above it.
+func (f Files) RollingBack(ctx context.Context, v *work.Volume) (bool, error) {
+	return f.fs.volumes.RollingBack(ctx, v)
+}
+
+// HeldDisks lists the disks that tasks hold in a tree. top may also be an image.
+func (f Files) HeldDisks(ctx context.Context, top file.Ino) ([]*work.Volume, error) {
+	return f.fs.volumes.HeldDisks(ctx, top)
 }

@@ -106,26 +106,6 @@ func (f *FS) publishDeferred(ctx context.Context, n *inode) error {
 	return f.publishFiles(ctx, f.deferred.except(n))
 }
 
-func (f *FS) publishFiles(ctx context.Context, files []*inode) error {
-	if len(files) == 0 {
-		return nil
-	}
-	done := make(chan error, 1)
-	f.async.Go(func(ctx context.Context) {
-		var err error
-		for _, n := range files {
-			err = cmp.Or(err, n.handOver(ctx))
-		}
-		done <- err
-	})
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
-		return dc.Errorf(dc.KindOf(ctx.Err()), "write-back", "", "waited for earlier writes: %w", ctx.Err())
-	}
-}
-
 // keepOrder comes before a change, so that a crash cannot keep it and lose an earlier write to an open file. next is
 // the file that the change itself publishes, if any. The caller has no inode's turn.
 func (f *FS) keepOrder(ctx context.Context, next *inode) error {

@@ -1,4 +1,4 @@
-package datafs
+package holders
 
 import (
 	"context"
@@ -10,26 +10,24 @@ import (
 	"missingos/srv/dc/work"
 )
 
-// This file asks the leader of jobs about the disks that tasks hold.
-
-// diskHolders is what client.Jobs has beyond VolumeHolders.
+// diskHolders is what client.Jobs has beyond Lister.
 type diskHolders interface {
 	NeededDisk(ctx context.Context, dir uint64) (*work.Volume, error)
 }
 
-// checkNotMounted returns dc.Busy for the name of an image that a task holds, unless that task has been told to stop.
-func (f *FS) checkNotMounted(ctx context.Context, dir file.Ino, name string) error {
-	holders, ok := f.cfg.Volumes.(diskHolders)
+// CheckNotMounted returns dc.Busy for the name of an image that a task holds, unless that task has been told to stop.
+func (h *Holders) CheckNotMounted(ctx context.Context, dir file.Ino, name string) error {
+	holders, ok := h.jobs.(diskHolders)
 	if !ok || name != file.DiskImage {
 		return nil
 	}
-	a, err := f.cfg.Service.Lookup(ctx, dir, name)
+	a, err := h.node.Lookup(ctx, dir, name)
 	if errors.Is(err, dc.NotFound) || err == nil && a.Disk.Node == 0 {
 		return nil
 	} else if err != nil {
 		return err
 	}
-	v, err := holders.NeededDisk(f.node.AsDaemon(ctx), uint64(dir))
+	v, err := holders.NeededDisk(h.node.AsDaemon(ctx), uint64(dir))
 	if err != nil || v.GetImage() != uint64(a.Ino) {
 		return dc.Wrap(err, "ask whether a task holds the disk", name)
 	}
@@ -37,9 +35,9 @@ func (f *FS) checkNotMounted(ctx context.Context, dir file.Ino, name string) err
 }
 
 // HeldDisks lists the disks that tasks hold in a tree. top may also be an image.
-func (f Files) HeldDisks(ctx context.Context, top file.Ino) (below []*work.Volume, _ error) {
-	held, err := f.fs.cfg.Volumes.HeldVolumes(ctx)
-	parents := f.fs.node.NewAncestry()
+func (h *Holders) HeldDisks(ctx context.Context, top file.Ino) (below []*work.Volume, _ error) {
+	held, err := h.jobs.HeldVolumes(ctx)
+	parents := h.node.NewAncestry()
 	for _, v := range held {
 		if v.Image == 0 {
 			continue

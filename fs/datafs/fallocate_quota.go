@@ -3,7 +3,6 @@ package datafs
 import (
 	"context"
 	"errors"
-	"slices"
 
 	"missingos/fs/datafs/internal/extents"
 	"missingos/fs/datafs/internal/writes"
@@ -17,10 +16,7 @@ import (
 // hasByteQuota tells whether any quota may limit the file's bytes.
 func (n *inode) hasByteQuota(ctx context.Context) bool {
 	_ = n.refresh(ctx) // the change itself reports what is wrong
-	return slices.ContainsFunc(n.limits(ctx, n.attr()).Dirs(), func(dir file.Ino) bool {
-		a, err := n.fs.node.StatAbove(ctx, dir)
-		return err != nil || a.Settings.QuotaBytes > 0
-	})
+	return n.quota.LimitsBytes(ctx)
 }
 
 // fillHoles fills the holes of [off, end). Before the format of 0.13, keepSize leaves out those beyond the file's end.

@@ -1,9 +1,8 @@
-package datafs
+package holders
 
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"slices"
 
@@ -21,48 +20,48 @@ const (
 	byteRollbackBelow
 )
 
-// VolumeHolders lists the exclusive volumes that tasks hold. client.Jobs is one.
-type VolumeHolders interface {
-	HeldVolumes(ctx context.Context) ([]*work.Volume, error)
-}
-
-// withoutHolders runs change unless a task holds a volume that overlaps dir, and keeps new holders waiting meanwhile.
-func (f *FS) withoutHolders(ctx context.Context, dir file.Ino, change func(context.Context) error) error {
-	if f.cfg.Volumes == nil {
+// Exclude runs change unless a task holds a volume that overlaps dir, and keeps new holders waiting meanwhile.
+//
+//  1. Lock dir and the directories above it, so that a task which becomes a holder from now on waits.
+//  2. Look for the tasks that are holders already.
+//  3. Run change, on the condition that the locks still hold.
+//  4. If a directory above could not be locked, look for holders again.
+func (h *Holders) Exclude(ctx context.Context, dir file.Ino, change func(context.Context) error) error {
+	if h.jobs == nil {
 		return change(ctx)
 	}
-	path, err := f.node.NewAncestry().Path(ctx, dir)
+	path, err := h.node.NewAncestry().Path(ctx, dir)
 	if err != nil {
 		return dc.Wrap(err, "rollback", "")
 	}
-	locks, err := f.lockForRollback(ctx, path)
-	defer f.unlockAll(ctx, locks)
+	locks, err := h.lockForRollback(ctx, path)
+	defer h.unlockAll(ctx, locks)
 	if err == nil {
-		err = f.checkHolders(ctx, path)
+		err = h.checkHolders(ctx, path)
 	}
 	if err != nil {
 		return dc.Errorf(dc.KindOf(err), "rollback", "", "nothing was changed: %w", err)
 	}
-	locked, _ := f.cfg.Service.UnderLocks(ctx, dir) // an earlier loss was that of another rollback
-	if !f.cfg.Service.Holds(locks[0]) {
+	locked, _ := h.node.UnderLocks(ctx, dir) // an earlier loss was that of another rollback
+	if !h.node.Holds(locks[0]) {
 		return dc.Errorf(dc.Stale, "rollback", "", "nothing was changed: this node has lost its locks; try again")
 	}
 	if err := change(locked); err != nil || len(locks) == len(path) {
 		return err
 	}
-	return dc.Wrap(f.checkHolders(ctx, path), "rollback: it is done, but a task may have started during it", "")
+	return dc.Wrap(h.checkHolders(ctx, path), "rollback: it is done, but a task may have started during it", "")
 }
 
 // lockForRollback locks the first directory of path, and those above it. A worker cannot lock one that the caller may
 // not read. The locks are shared, so that those of a crashed daemon do not delay the next attempt.
-func (f *FS) lockForRollback(ctx context.Context, path []file.Ino) (held []file.Lock, _ error) {
+func (h *Holders) lockForRollback(ctx context.Context, path []file.Ino) (held []file.Lock, _ error) {
 	who, _ := dc.PrincipalOf(ctx)
-	ctx, cancel := context.WithTimeout(f.node.AsDaemon(ctx), file.LockPatience)
+	ctx, cancel := context.WithTimeout(h.node.AsDaemon(ctx), file.LockPatience)
 	defer cancel()
 	owner, at := rand.Uint64(), uint64(byteRollbackHere)
 	for _, dir := range path {
 		l := file.Lock{Ino: dir, Owner: owner, Start: at, End: at, PID: who.PID}
-		if err := f.cfg.Service.Lock(ctx, l, false); err == nil {
+		if err := h.node.Lock(ctx, l, false); err == nil {
 			held = append(held, l)
 		} else if at == byteRollbackHere || !errors.Is(err, dc.Denied) {
 			return held, err
@@ -72,23 +71,23 @@ func (f *FS) lockForRollback(ctx context.Context, path []file.Ino) (held []file.
 	return held, nil
 }
 
-func (f *FS) unlockAll(ctx context.Context, locks []file.Lock) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(f.node.AsDaemon(ctx)), dc.OpTimeout)
+func (h *Holders) unlockAll(ctx context.Context, locks []file.Lock) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(h.node.AsDaemon(ctx)), dc.OpTimeout)
 	defer cancel()
 	for _, l := range locks {
-		_ = f.cfg.Service.Unlock(ctx, l) // only a part of a range can fail
+		_ = h.node.Unlock(ctx, l) // only a part of a range can fail
 	}
 }
 
-// checkHolders returns dc.Busy if a task other than the caller holds a directory of path, or something below the first.
-func (f *FS) checkHolders(ctx context.Context, path []file.Ino) error {
-	bounded, cancel := context.WithTimeout(f.node.AsDaemon(ctx), dc.OpTimeout)
+// checkHolders returns dc.Busy if another task than the caller holds a directory of path, or anything below the first.
+func (h *Holders) checkHolders(ctx context.Context, path []file.Ino) error {
+	bounded, cancel := context.WithTimeout(h.node.AsDaemon(ctx), dc.OpTimeout)
 	defer cancel()
-	held, err := f.cfg.Volumes.HeldVolumes(bounded)
+	held, err := h.jobs.HeldVolumes(bounded)
 	if err != nil {
 		return dc.Wrap(err, "list the exclusive volumes", "")
 	}
-	parents := f.node.NewAncestry()
+	parents := h.node.NewAncestry()
 	for _, v := range held {
 		if dc.FenceOf(ctx) == work.TaskFence(v.Job, v.Task, v.Fence) {
 			continue
@@ -104,20 +103,8 @@ func (f *FS) checkHolders(ctx context.Context, path []file.Ino) error {
 	return nil
 }
 
-func heldError(ctx context.Context, v *work.Volume) error {
-	some, the := "an exclusive volume", "the exclusive volume"
-	if v.Image != 0 {
-		some, the = "a disk", "the disk"
-	}
-	holder := "another user's task holds " + some + " in or above the directory"
-	if who, _ := dc.PrincipalOf(ctx); v.JobName != "" && (who.UID == 0 || who.UID == v.Uid) {
-		holder = fmt.Sprintf("task %d of job %s holds %s %s", v.Task, v.JobName, the, v.Path)
-	}
-	return dc.Errorf(dc.Busy, "", "", "%s; stop that job first", holder)
-}
-
 // RollingBack tells whether any node is rolling back a volume, a part of it, or a directory above it.
-func (f Files) RollingBack(ctx context.Context, v *work.Volume) (bool, error) {
+func (h *Holders) RollingBack(ctx context.Context, v *work.Volume) (bool, error) {
 	var probes []file.Lock
 	for _, dir := range append([]uint64{uint64(file.Root)}, v.Above...) {
 		probes = append(probes, file.Lock{Ino: file.Ino(dir), End: byteRollbackHere, Exclusive: true})
@@ -126,7 +113,7 @@ func (f Files) RollingBack(ctx context.Context, v *work.Volume) (bool, error) {
 		probes = append(probes, file.Lock{Ino: file.Ino(v.Ino), End: byteRollbackBelow, Exclusive: true})
 	}
 	for _, l := range probes {
-		if _, found, err := f.fs.cfg.Service.Conflict(f.fs.node.AsDaemon(ctx), l); found || err != nil {
+		if _, found, err := h.node.Conflict(h.node.AsDaemon(ctx), l); found || err != nil {
 			return found, err
 		}
 	}
