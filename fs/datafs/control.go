@@ -18,6 +18,8 @@ import (
 	"missingos/srv/dc/file"
 )
 
+const snapshotsName = "snapshots"
+
 // controlKey is the format of the key of a directory's .dc.
 const controlKey = "data/%d/.dc"
 
@@ -57,7 +59,7 @@ func (f *FS) LookupControl(
 	case trashName:
 		return f.lookupTrash(cancel, h, dir, out)
 	case snapshotsName:
-		return f.snapshots.lookupTop(cancel, h, dir, out), true
+		return f.snapshots.LookupTop(cancel, h, dir, out), true
 	}
 	return fuse.OK, false
 }

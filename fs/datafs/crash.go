@@ -65,8 +65,7 @@ func (f *FS) recorded() (saved savedState) {
 			continue
 		}
 		saved.Files, saved.Handles = append(saved.Files, part.Files...), append(saved.Handles, part.Handles...)
-		saved.Snapshots.Nodes = append(saved.Snapshots.Nodes, part.Snapshots.Nodes...)
-		saved.Snapshots.Files = append(saved.Snapshots.Files, part.Snapshots.Files...)
+		saved.Snapshots.Add(part.Snapshots)
 	}
 	return saved
 }

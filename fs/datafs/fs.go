@@ -18,6 +18,7 @@ import (
 	"missingos/fs/datafs/internal/quota"
 	"missingos/fs/datafs/internal/request"
 	"missingos/fs/datafs/internal/service"
+	"missingos/fs/datafs/internal/snapshots"
 	"missingos/fs/datafs/internal/trash"
 	"missingos/fs/datafs/internal/twins"
 	"missingos/fs/synth"
@@ -77,7 +78,7 @@ type FS struct {
 	kernel   *kernelcache.Cache
 	pages    pageDropper
 
-	snapshots *snapshotFS
+	snapshots *snapshots.Tree
 
 	fence       dc.Fence   // see synth.Guest
 	volumeFiles []file.Ino // see BeginTask
@@ -175,14 +176,14 @@ func New(cfg Config) *FS {
 	s.rights = permit.New(cfg.Auth, s.node.Features)
 	s.trash, s.volumes = trash.New(s.node), holders.New(s.node, cfg.Volumes)
 	s.quotas = quota.New(s.node, s.trash, quotaCore{s})
+	s.async = background.New(cfg.Node)
+	s.blocks = blocks.New(blocks.Config{
+		Store: cfg.Service, Node: cfg.Node, Worker: cfg.Worker, Disk: cfg.Cache, Permit: s.rights.PermitCached,
+		Background: s.async,
+	})
 	f := s.view(cfg.Door, false)
 	f.firstOpen, f.losses = make(chan struct{}, 1), newLosses(cfg.Log)
 	f.life, f.first, f.tasksAdopted = ctx, f.last, make(chan struct{})
-	f.async = background.New(cfg.Node)
-	f.blocks = blocks.New(blocks.Config{
-		Store: cfg.Service, Node: cfg.Node, Worker: cfg.Worker, Disk: cfg.Cache, Permit: s.rights.PermitCached,
-		Background: f.async,
-	})
 	f.twinStore.Dir = cfg.SpillDir
 	f.own, f.started = f, time.Now()
 	if cfg.Path != "" {

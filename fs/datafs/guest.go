@@ -9,6 +9,7 @@ import (
 
 	"missingos/fs/datafs/internal/kernelcache"
 	"missingos/fs/datafs/internal/request"
+	"missingos/fs/datafs/internal/snapshots"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -85,7 +86,9 @@ func (s *shared) view(door *synth.Door, guest bool) *FS {
 		kernel: kernelcache.New(s.cfg.Service, guest), handles: map[uint64]*handle{}, dirs: map[uint64]*dirHandle{},
 	}
 	f.req = s.requests.NewConn(door, guest, s.rights, origin{f})
-	f.snapshots = newSnapshotFS(f)
+	f.snapshots = snapshots.New(snapshots.Config{
+		Node: s.node, Rights: s.rights, Blocks: s.blocks, Door: door, Requests: f.req, Core: snapshotCore{f},
+	})
 	return f
 }
 
@@ -134,7 +137,7 @@ func (f *FS) opened(in *fuse.InHeader, node, fh uint64) (*handle, fuse.Status) {
 			h = nil
 		}
 	}
-	if st == staleStatus {
+	if st == fuse.Status(unix.ESTALE) {
 		f.taskOf(in.Pid).end(lostDescriptor)
 	}
 	return h, st

@@ -61,7 +61,7 @@ func (f *FS) Resume(state json.RawMessage, done func()) {
 	}
 	handles := f.resumeFiles(service, &saved)
 	f.resumeDirs(service, &saved)
-	f.snapshots.resume(saved.Snapshots)
+	f.snapshots.Resume(saved.Snapshots)
 	if !f.guest {
 		replaced()
 		f.expectTasks(handles)

@@ -9,6 +9,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"missingos/fs/datafs/internal/service"
+	"missingos/fs/datafs/internal/snapshots"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/pathname"
@@ -39,7 +40,7 @@ func (f Files) SnapshotVolume(ctx context.Context, s work.Source) (*work.Volume,
 		return nil, err
 	}
 	source, image := found.attrs[len(found.attrs)-2], found.attrs[len(found.attrs)-1]
-	if s.Ino != 0 && s.Ino != uint64(labelOf(snapshot).number(source)) {
+	if s.Ino != 0 && s.Ino != uint64(snapshots.Number(snapshot, source)) {
 		return nil, dc.Errorf(dc.Invalid, "", "", "it has been replaced, and no longer leads to inode %d", s.Ino)
 	}
 	read := file.Access{Snapshot: snapshot.ID, Ino: image.Ino, Want: file.MayRead}

@@ -11,6 +11,7 @@ import (
 
 	"missingos/fs/datafs/internal/listing"
 	"missingos/fs/datafs/internal/request"
+	"missingos/fs/datafs/internal/snapshots"
 	"missingos/fs/datafs/internal/twins"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -23,7 +24,7 @@ type savedState struct {
 	Handles   []savedHandle          `json:",omitempty"`
 	Dirs      []listing.SavedDir     `json:",omitempty"`
 	AllDirs   bool                   `json:",omitempty"` // the kernel has no others open
-	Snapshots savedSnapshots         `json:",omitzero"`
+	Snapshots snapshots.Saved        `json:",omitzero"`
 	Stale     map[file.Ino]staleFile `json:",omitempty"`
 	Flags     map[uint64]uint32      `json:",omitempty"` // see FS.inherited
 	Committed bool                   `json:",omitempty"` // write-back has lost nothing that the handles do not know of
@@ -146,7 +147,7 @@ func (f *FS) Suspend(ctx context.Context) (json.RawMessage, error) {
 	}
 	saved := savedState{
 		Committed: len(files) == 0 || f.publishOpen(ctx, files), AllDirs: f.kernel.KnowsHandles(),
-		Snapshots: f.snapshots.save(), Stale: map[file.Ino]staleFile{}, Flags: f.inherited, Members: members,
+		Snapshots: f.snapshots.Save(), Stale: map[file.Ino]staleFile{}, Flags: f.inherited, Members: members,
 	}
 	maps.Copy(saved.Stale, f.stale)
 	room := maxSavedTwins

@@ -21,8 +21,11 @@ var recordSource = flag.String("source", "", "the source tree whose restart stat
 
 // renamedTypes has today's name of each recorded type that was renamed or moved.
 var renamedTypes = map[string]string{
-	"fs/datafs.savedDir":    "fs/datafs/internal/listing.SavedDir",
-	"fs/datafs.savedOpener": "fs/datafs/internal/request.SavedOpener",
+	"fs/datafs.savedDir":          "fs/datafs/internal/listing.SavedDir",
+	"fs/datafs.savedOpener":       "fs/datafs/internal/request.SavedOpener",
+	"fs/datafs.savedSnapshotFile": "fs/datafs/internal/snapshots.savedFile",
+	"fs/datafs.savedSnapshotNode": "fs/datafs/internal/snapshots.savedNode",
+	"fs/datafs.savedSnapshots":    "fs/datafs/internal/snapshots.Saved",
 }
 
 func TestWhatADaemonLeavesDecodesWithoutLoss(t *testing.T) {

@@ -1,4 +1,4 @@
-package datafs
+package snapshots
 
 import (
 	"context"
@@ -26,20 +26,20 @@ type snapshotHandle struct {
 	page    atomic.Pointer[file.Content] // the extents that were fetched last
 }
 
-func (s *snapshotFS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
+func (s *Tree) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
 	if in.Flags&unix.O_ACCMODE != unix.O_RDONLY {
 		return fuse.EROFS
 	}
 	return s.on(cancel, &in.InHeader, func(ctx context.Context, n *snapshotNode) (err error) {
 		h := &snapshotHandle{snapshotFile: n.snapshotFile, reader: s.service.InSnapshot(n.snapshot)}
-		if h.by, err = s.fs.req.NewOpener(ctx, &in.InHeader, n.access(file.Rights(request.Access(in.Flags)))); err != nil {
+		if h.by, err = s.cfg.Requests.NewOpener(ctx, &in.InHeader, n.access(file.Rights(request.Access(in.Flags)))); err != nil {
 			return err
 		}
 		if _, err := h.contentAt(ctx, 0); err != nil {
 			return err
 		}
-		out.Fh, out.OpenFlags = s.nextHandle(), fuse.FOPEN_KEEP_CACHE|fuse.FOPEN_NOFLUSH
-		if in.Flags&request.OpenExec == 0 && s.fs.mapsDirect.Load() { // so that every read is checked, as for a live file
+		out.Fh, out.OpenFlags = s.cfg.Core.NextHandle(), fuse.FOPEN_KEEP_CACHE|fuse.FOPEN_NOFLUSH
+		if in.Flags&request.OpenExec == 0 && s.cfg.Core.MapsDirect() { // so that every read is checked, as for a live file
 			out.OpenFlags |= fuse.FOPEN_DIRECT_IO
 		}
 		s.mu.Lock()
@@ -50,15 +50,15 @@ func (s *snapshotFS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Ope
 	})
 }
 
-func (s *snapshotFS) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
+func (s *Tree) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.files, in.Fh)
-	s.fs.ownRecords().Remove(in.Fh)
+	s.cfg.Core.Forget(in.Fh)
 }
 
 // onHandle serves a request on an open file.
-func (s *snapshotFS) onHandle(
+func (s *Tree) onHandle(
 	cancel <-chan struct{}, in *fuse.InHeader, fh uint64, do func(context.Context, *snapshotHandle) error,
 ) fuse.Status {
 	s.mu.Lock()
@@ -67,7 +67,7 @@ func (s *snapshotFS) onHandle(
 	if h == nil {
 		return staleStatus
 	}
-	ctx, stop, err := s.fs.req.BeginOn(h.by, cancel, in)
+	ctx, stop, err := s.cfg.Requests.BeginOn(h.by, cancel, in)
 	defer stop()
 	ctx = file.WithSnapshot(ctx, h.snapshot)
 	if err == nil && h.page.Load() == nil { // an earlier daemon has opened it
@@ -76,14 +76,14 @@ func (s *snapshotFS) onHandle(
 	if err == nil {
 		err = do(ctx, h)
 	}
-	return s.fs.req.Status(ctx, err)
+	return s.cfg.Requests.Status(ctx, err)
 }
 
-func (s *snapshotFS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
+func (s *Tree) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
 	st := s.onHandle(cancel, &in.InHeader, in.Fh, func(ctx context.Context, h *snapshotHandle) error {
 		off := int64(in.Offset)
 		buf = buf[:max(0, min(int64(len(buf)), int64(in.Size), h.page.Load().Attr.Size-off))]
-		return h.read(ctx, s.fs.blocks, off, buf)
+		return h.read(ctx, s.cfg.Blocks, off, buf)
 	})
 	if st != fuse.OK {
 		return nil, st
@@ -91,7 +91,7 @@ func (s *snapshotFS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (
 	return fuse.ReadResultData(buf), fuse.OK
 }
 
-func (s *snapshotFS) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.LseekOut) fuse.Status {
+func (s *Tree) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.LseekOut) fuse.Status {
 	return s.onHandle(cancel, &in.InHeader, in.Fh, func(ctx context.Context, h *snapshotHandle) error {
 		off, err := extents.Seek(ctx, h.ino, h.contentAt, int64(in.Offset), in.Whence == unix.SEEK_DATA)
 		out.Offset = uint64(off)
@@ -140,65 +140,4 @@ func (h *snapshotHandle) contentAt(ctx context.Context, off int64) (*file.Conten
 		h.page.Store(&c)
 	}
 	return &c, err
-}
-
-// readOnlyFS refuses every change. It grants shared locks, which readers such as SQLite take, and no exclusive ones.
-type readOnlyFS struct{ fuse.RawFileSystem }
-
-func (readOnlyFS) GetLk(_ <-chan struct{}, _ *fuse.LkIn, out *fuse.LkOut) fuse.Status {
-	out.Lk.Typ = unix.F_UNLCK
-	return fuse.OK
-}
-
-func (readOnlyFS) SetLk(_ <-chan struct{}, in *fuse.LkIn) fuse.Status {
-	if in.Lk.Typ == unix.F_WRLCK {
-		return fuse.EROFS
-	}
-	return fuse.OK
-}
-
-func (r readOnlyFS) SetLkw(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
-	return r.SetLk(cancel, in)
-}
-
-func (readOnlyFS) SetAttr(<-chan struct{}, *fuse.SetAttrIn, *fuse.AttrOut) fuse.Status {
-	return fuse.EROFS
-}
-
-func (readOnlyFS) Mknod(<-chan struct{}, *fuse.MknodIn, string, *fuse.EntryOut) fuse.Status {
-	return fuse.EROFS
-}
-
-func (readOnlyFS) Mkdir(<-chan struct{}, *fuse.MkdirIn, string, *fuse.EntryOut) fuse.Status {
-	return fuse.EROFS
-}
-
-func (readOnlyFS) Unlink(<-chan struct{}, *fuse.InHeader, string) fuse.Status { return fuse.EROFS }
-
-func (readOnlyFS) Rmdir(<-chan struct{}, *fuse.InHeader, string) fuse.Status { return fuse.EROFS }
-
-func (readOnlyFS) Rename(<-chan struct{}, *fuse.RenameIn, string, string) fuse.Status {
-	return fuse.EROFS
-}
-
-func (readOnlyFS) Link(<-chan struct{}, *fuse.LinkIn, string, *fuse.EntryOut) fuse.Status {
-	return fuse.EROFS
-}
-
-func (readOnlyFS) Symlink(<-chan struct{}, *fuse.InHeader, string, string, *fuse.EntryOut) fuse.Status {
-	return fuse.EROFS
-}
-
-func (readOnlyFS) SetXAttr(<-chan struct{}, *fuse.SetXAttrIn, string, []byte) fuse.Status {
-	return fuse.EROFS
-}
-
-func (readOnlyFS) RemoveXAttr(<-chan struct{}, *fuse.InHeader, string) fuse.Status { return fuse.EROFS }
-
-func (readOnlyFS) Create(<-chan struct{}, *fuse.CreateIn, string, *fuse.CreateOut) fuse.Status {
-	return fuse.EROFS
-}
-
-func (readOnlyFS) Tmpfile(<-chan struct{}, *fuse.CreateIn, *fuse.CreateOut) fuse.Status {
-	return fuse.EROFS
 }

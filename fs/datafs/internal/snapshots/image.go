@@ -1,21 +1,24 @@
-package datafs
+package snapshots
 
 import (
 	"context"
 	"slices"
 	"sync"
 
+	"missingos/fs/datafs/internal/blocks"
+	"missingos/fs/datafs/internal/service"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
-// maxImagePages is how many pages of extents a SnapshotImage keeps.
+// maxImagePages is how many pages of extents an Image keeps.
 const maxImagePages = 256
 
-// A SnapshotImage is the image of a disk in a snapshot (docs/design/disk-snapshots.md). Calls are made as ctx's
+// An Image is the image of a disk in a snapshot (docs/design/disk-snapshots.md). Calls are made as ctx's
 // principal, and may be concurrent. It needs no closing.
-type SnapshotImage struct {
-	fs     *FS
+type Image struct {
+	node   *service.Node
+	cache  *blocks.Cache
 	handle snapshotHandle
 	attr   file.Attr
 
@@ -23,15 +26,17 @@ type SnapshotImage struct {
 	pages []*file.Content // the most recently used last
 }
 
-// OpenSnapshotImage opens an image that [Files.SnapshotVolume] has found. A full member is refused an untrusted one.
-func (f Files) OpenSnapshotImage(ctx context.Context, ino file.Ino, id file.SnapshotID) (*SnapshotImage, error) {
-	i := &SnapshotImage{fs: f.fs}
-	i.handle.snapshotFile, i.handle.reader = snapshotFile{id, ino}, f.fs.node.Snapshotter.InSnapshot(id)
-	a, err := i.handle.reader.Stat(f.fs.node.Here(ctx), ino)
+// OpenImage opens an image in a snapshot. A full member is refused an untrusted one.
+func OpenImage(
+	ctx context.Context, node *service.Node, cache *blocks.Cache, ino file.Ino, id file.SnapshotID,
+) (*Image, error) {
+	i := &Image{node: node, cache: cache}
+	i.handle.snapshotFile, i.handle.reader = snapshotFile{id, ino}, node.Snapshotter.InSnapshot(id)
+	a, err := i.handle.reader.Stat(node.Here(ctx), ino)
 	if err != nil {
 		return nil, err
 	}
-	if !a.Disk.Image || a.Disk.Untrusted && !f.fs.cfg.Worker {
+	if !a.Disk.Image || a.Disk.Untrusted && !node.Worker {
 		return nil, dc.Errorf(dc.Invalid, "", ino.String(), "it is not an image that this node may mount")
 	}
 	i.attr = a
@@ -39,16 +44,16 @@ func (f Files) OpenSnapshotImage(ctx context.Context, ino file.Ino, id file.Snap
 }
 
 // Attr never changes.
-func (i *SnapshotImage) Attr() file.Attr { return i.attr }
+func (i *Image) Attr() file.Attr { return i.attr }
 
 // ReadAt fills p. dc.Corrupt says that a block of this range has no good copy.
-func (i *SnapshotImage) ReadAt(ctx context.Context, p []byte, off int64) error {
+func (i *Image) ReadAt(ctx context.Context, p []byte, off int64) error {
 	if size := i.attr.Size; off < 0 || off+int64(len(p)) > size {
 		return dc.Errorf(dc.Invalid, "", "", "%d bytes at %d are outside the image of %d bytes", len(p), off, size)
 	}
-	ctx = file.WithSnapshot(i.fs.node.Here(ctx), i.handle.snapshot)
-	if !i.fs.cfg.Worker { // each task was checked when it started, and the kernel serves most reads unchecked anyway
-		ctx = i.fs.node.AsDaemon(ctx)
+	ctx = file.WithSnapshot(i.node.Here(ctx), i.handle.snapshot)
+	if !i.node.Worker { // each task was checked when it started, and the kernel serves most reads unchecked anyway
+		ctx = i.node.AsDaemon(ctx)
 	}
 	for len(p) > 0 {
 		c, err := i.pageAt(ctx, off)
@@ -56,7 +61,7 @@ func (i *SnapshotImage) ReadAt(ctx context.Context, p []byte, off int64) error {
 			return err
 		}
 		n := min(int64(len(p)), c.To-off)
-		if err := i.handle.readPage(ctx, i.fs.blocks, c, off, p[:n]); err != nil {
+		if err := i.handle.readPage(ctx, i.cache, c, off, p[:n]); err != nil {
 			return err
 		}
 		off, p = off+n, p[n:]
@@ -65,7 +70,7 @@ func (i *SnapshotImage) ReadAt(ctx context.Context, p []byte, off int64) error {
 }
 
 // pageAt returns extents that are known at an offset. A filesystem is read in many places, so it keeps many pages.
-func (i *SnapshotImage) pageAt(ctx context.Context, off int64) (*file.Content, error) {
+func (i *Image) pageAt(ctx context.Context, off int64) (*file.Content, error) {
 	if c := i.knownAt(off); c != nil {
 		return c, nil
 	}
@@ -82,7 +87,7 @@ func (i *SnapshotImage) pageAt(ctx context.Context, off int64) (*file.Content, e
 }
 
 // startFor returns the first offset of off's GiB that follows the known pages before off.
-func (i *SnapshotImage) startFor(off int64) int64 {
+func (i *Image) startFor(off int64) int64 {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	start := off - off%dc.GiB
@@ -94,7 +99,7 @@ func (i *SnapshotImage) startFor(off int64) int64 {
 	return start
 }
 
-func (i *SnapshotImage) knownAt(off int64) *file.Content {
+func (i *Image) knownAt(off int64) *file.Content {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	for at, c := range slices.Backward(i.pages) {
@@ -106,7 +111,7 @@ func (i *SnapshotImage) knownAt(off int64) *file.Content {
 	return nil
 }
 
-func (i *SnapshotImage) keep(c file.Content) *file.Content {
+func (i *Image) keep(c file.Content) *file.Content {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	if len(i.pages) == maxImagePages {

@@ -1,4 +1,4 @@
-package datafs
+package snapshots
 
 import (
 	"missingos/fs/datafs/internal/listing"
@@ -10,13 +10,14 @@ import (
 // kernel looks the others up again by their paths.
 const maxSavedNodes = 16_384
 
-type savedSnapshots struct {
-	Nodes []savedSnapshotNode `json:",omitempty"`
-	Files []savedSnapshotFile `json:",omitempty"`
-	Dirs  []listing.SavedDir  `json:",omitempty"`
+// Saved is a Tree for the next daemon.
+type Saved struct {
+	Nodes []savedNode        `json:",omitempty"`
+	Files []savedFile        `json:",omitempty"`
+	Dirs  []listing.SavedDir `json:",omitempty"`
 }
 
-type savedSnapshotNode struct {
+type savedNode struct {
 	ID, Lookups uint64
 	Snapshot    file.SnapshotID
 	Ino         file.Ino
@@ -24,25 +25,26 @@ type savedSnapshotNode struct {
 	Attr        file.Attr
 }
 
-// A savedSnapshotFile is open. Its opener names the file.
-type savedSnapshotFile struct {
+// A savedFile is open. Its opener names the file.
+type savedFile struct {
 	Number uint64
 	By     request.SavedOpener
 }
 
-func (n *snapshotNode) save(id uint64) savedSnapshotNode {
-	s := savedSnapshotNode{ID: id, Lookups: n.lookups, Snapshot: n.snapshot, Ino: n.ino, Label: n.label, Attr: n.attr}
+func (n *snapshotNode) save(id uint64) savedNode {
+	s := savedNode{ID: id, Lookups: n.lookups, Snapshot: n.snapshot, Ino: n.ino, Label: n.label, Attr: n.attr}
 	s.Attr.Quotas, s.Attr.Settings = "", file.Settings{}
 	return s
 }
 
-func (s *snapshotFS) save() (saved savedSnapshots) {
+// Save describes the open files, and the nodes that the kernel knows.
+func (s *Tree) Save() (saved Saved) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	open := map[snapshotFile]bool{}
 	for number, h := range s.files {
 		open[h.snapshotFile] = true
-		saved.Files = append(saved.Files, savedSnapshotFile{number, h.by.Describe()})
+		saved.Files = append(saved.Files, savedFile{number, h.by.Describe()})
 	}
 	for number, d := range s.dirs {
 		saved.Dirs = append(saved.Dirs, d.Save(number, false))
@@ -56,15 +58,20 @@ func (s *snapshotFS) save() (saved savedSnapshots) {
 }
 
 // recordLocked lets an open file outlive a crash.
-func (s *snapshotFS) recordLocked(number, id uint64, n *snapshotNode, h *snapshotHandle) {
-	if records := s.fs.ownRecords(); records != nil {
-		putRecord(records, number, savedState{Snapshots: savedSnapshots{
-			Nodes: []savedSnapshotNode{n.save(id)}, Files: []savedSnapshotFile{{number, h.by.Describe()}},
-		}})
-	}
+func (s *Tree) recordLocked(number, id uint64, n *snapshotNode, h *snapshotHandle) {
+	s.cfg.Core.Record(number, Saved{
+		Nodes: []savedNode{n.save(id)}, Files: []savedFile{{number, h.by.Describe()}},
+	})
 }
 
-func (s *snapshotFS) resume(saved savedSnapshots) {
+// Add joins the state of another record to s.
+func (s *Saved) Add(record Saved) {
+	s.Nodes = append(s.Nodes, record.Nodes...)
+	s.Files = append(s.Files, record.Files...)
+}
+
+// Resume comes before the first request, and asks no other node.
+func (s *Tree) Resume(saved Saved) {
 	if s.service == nil {
 		return
 	}
@@ -75,11 +82,11 @@ func (s *snapshotFS) resume(saved savedSnapshots) {
 	}
 	for _, h := range saved.Files {
 		s.files[h.Number] = &snapshotHandle{
-			snapshotFile: snapshotFile{h.By.Snapshot, h.By.Ino}, by: s.fs.req.ResumeOpener(h.By),
+			snapshotFile: snapshotFile{h.By.Snapshot, h.By.Ino}, by: s.cfg.Requests.ResumeOpener(h.By),
 			reader: s.service.InSnapshot(h.By.Snapshot),
 		}
 	}
 	for _, d := range saved.Dirs {
-		s.dirs[d.Number] = &dirHandle{Dir: listing.Resume(s.fs.req, d)}
+		s.dirs[d.Number] = &dirHandle{Dir: listing.Resume(s.cfg.Requests, d)}
 	}
 }

@@ -1,4 +1,4 @@
-package datafs
+package snapshots
 
 import (
 	"context"
@@ -27,10 +27,10 @@ type snapshotEntry struct {
 }
 
 // find looks a name up, from memory if the kernel's check of the caller is enough.
-func (s *snapshotFS) find(ctx context.Context, dir *snapshotNode, name string) (e snapshotEntry, err error) {
+func (s *Tree) find(ctx context.Context, dir *snapshotNode, name string) (e snapshotEntry, err error) {
 	key := snapshotName{dir: dir.snapshotFile, name: name}
 	if dir.snapshot == 0 {
-		live, err := s.fs.cfg.Service.Stat(ctx, dir.ino, 0)
+		live, err := s.cfg.Node.Stat(ctx, dir.ino, 0)
 		if err != nil {
 			return e, err
 		}
@@ -39,7 +39,7 @@ func (s *snapshotFS) find(ctx context.Context, dir *snapshotNode, name string) (
 	s.mu.Lock()
 	e, known := s.names[key]
 	s.mu.Unlock()
-	if who, _ := dc.PrincipalOf(ctx); known && !s.fs.rights.Restricted(who) {
+	if who, _ := dc.PrincipalOf(ctx); known && !s.cfg.Rights.Restricted(who) {
 		return e, nil
 	}
 	if e, err = s.ask(ctx, dir, name); err == nil {
@@ -48,7 +48,7 @@ func (s *snapshotFS) find(ctx context.Context, dir *snapshotNode, name string) (
 	return e, err
 }
 
-func (s *snapshotFS) ask(ctx context.Context, dir *snapshotNode, name string) (snapshotEntry, error) {
+func (s *Tree) ask(ctx context.Context, dir *snapshotNode, name string) (snapshotEntry, error) {
 	if dir.snapshot != 0 {
 		a, err := s.service.InSnapshot(dir.snapshot).Lookup(ctx, dir.ino, name)
 		return snapshotEntry{dir.snapshot, dir.label, a}, err
@@ -61,7 +61,7 @@ func (s *snapshotFS) ask(ctx context.Context, dir *snapshotNode, name string) (s
 	return snapshotEntry{found.ID, labelOf(found), a}, err
 }
 
-func (s *snapshotFS) remember(key snapshotName, e snapshotEntry) {
+func (s *Tree) remember(key snapshotName, e snapshotEntry) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.names == nil || len(s.names) >= maxSnapshotNames {
@@ -72,7 +72,7 @@ func (s *snapshotFS) remember(key snapshotName, e snapshotEntry) {
 
 // A snapshotLister lists one directory, with the inode numbers that the kernel sees.
 type snapshotLister struct {
-	*snapshotFS
+	*Tree
 	dir *snapshotNode
 }
 
