@@ -12,6 +12,7 @@ import (
 
 	"missingos/fs/datafs/internal/background"
 	"missingos/fs/datafs/internal/blocks"
+	"missingos/fs/datafs/internal/control"
 	"missingos/fs/datafs/internal/holders"
 	"missingos/fs/datafs/internal/kernelcache"
 	"missingos/fs/datafs/internal/permit"
@@ -106,10 +107,8 @@ type shared struct {
 	node     *service.Node
 	rights   *permit.Checker
 	requests request.Node
-	watches  watchCount
 
 	inlinePause inlinePause
-	rollbacks   sync.Map // the *rollback.Progress of each directory that this node is rolling back
 
 	askingSizes atomic.Bool // see tendSizes
 
@@ -129,6 +128,7 @@ type shared struct {
 	trash      *trash.Trashes
 	volumes    *holders.Holders
 	quotas     *quota.Accounts
+	controls   *control.Node
 	blocks     *blocks.Cache
 	async      *background.Group
 	stopping   atomic.Bool // see PrepareUnmount
@@ -180,6 +180,10 @@ func New(cfg Config) *FS {
 	s.blocks = blocks.New(blocks.Config{
 		Store: cfg.Service, Node: cfg.Node, Worker: cfg.Worker, Disk: cfg.Cache, Permit: s.rights.PermitCached,
 		Background: s.async,
+	})
+	s.controls = control.New(control.Config{
+		Node: s.node, Rights: s.rights, Requests: &s.requests, Quotas: s.quotas, Trash: s.trash, Holders: s.volumes,
+		Writeback: s.writeback, Cache: cfg.Cache, Path: cfg.Path, OwnLocks: turnByte,
 	})
 	f := s.view(cfg.Door, false)
 	f.firstOpen, f.losses = make(chan struct{}, 1), newLosses(cfg.Log)

@@ -11,7 +11,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"missingos/fs/datafs/internal/writes"
-	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
@@ -198,23 +197,6 @@ func (f *FS) FsyncDir(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	ctx, stop := f.req.Context(nil, &in.InHeader, dc.OpTimeout)
 	defer stop()
 	return f.req.Status(ctx, f.syncDeferred(ctx, file.Ino(in.NodeId)))
-}
-
-func (f *FS) writebackStats(ctx context.Context) ([]synth.Pair, error) {
-	var s file.WritebackStats
-	var failed []string
-	if f.writeback != nil {
-		s, failed = f.writeback.Stats(), f.writeback.FailedTrees(dc.WithPrincipal(ctx, f.caller(ctx)))
-	}
-	return []synth.Pair{
-		{Key: "changes", Value: s.Changes},
-		{Key: "pending", Value: s.Pending},
-		{Key: "lost", Value: s.Lost},
-		{Key: "batches", Value: s.Batches},
-		{Key: "recalls", Value: s.Recalls},
-		{Key: "inodes", Value: s.Inodes},
-		{Key: "failed", Value: failed},
-	}, nil
 }
 
 // bufferWriter is the file.Writer of a node.

@@ -26,6 +26,7 @@ var renamedTypes = map[string]string{
 	"fs/datafs.savedSnapshotFile": "fs/datafs/internal/snapshots.savedFile",
 	"fs/datafs.savedSnapshotNode": "fs/datafs/internal/snapshots.savedNode",
 	"fs/datafs.savedSnapshots":    "fs/datafs/internal/snapshots.Saved",
+	"fs/datafs.savedWatch":        "fs/datafs/internal/control.savedWatch",
 }
 
 func TestWhatADaemonLeavesDecodesWithoutLoss(t *testing.T) {

@@ -1,4 +1,4 @@
-package datafs
+package control
 
 import (
 	"context"
@@ -13,13 +13,13 @@ import (
 
 // tallyFile is the .dc/stat of a directory below the root, in one of its two forms. It is a stream: it may take longer than an operation
 // may, and a value would be made for each look at its size. It counts for who opened it.
-func (f *FS) tallyFile(key string, dir file.Ino, form func([]synth.Pair) []byte) synth.File {
+func (f *Files) tallyFile(key string, dir file.Ino, form func([]synth.Pair) []byte) synth.File {
 	open := func(ctx context.Context, flags uint32) (synth.Source, error) {
 		if flags&unix.O_ACCMODE != unix.O_RDONLY {
 			return nil, dc.Errorf(dc.Denied, "open", ".dc/stat", "the file is read-only")
 		}
 		who := f.opener(ctx)
-		a, err := f.cfg.Service.Stat(dc.WithPrincipal(ctx, who), dir, unix.R_OK|unix.X_OK)
+		a, err := f.cfg.Node.Stat(dc.WithPrincipal(ctx, who), dir, unix.R_OK|unix.X_OK)
 		if err != nil {
 			return nil, err
 		}
@@ -27,9 +27,9 @@ func (f *FS) tallyFile(key string, dir file.Ino, form func([]synth.Pair) []byte)
 		if err != nil {
 			return nil, err
 		}
-		tallier := f.cfg.Service.Tally(dir, who.UID == 0 && !synth.Privileged(ctx))
+		tallier := f.cfg.Node.Tally(dir, who.UID == 0 && !synth.Privileged(ctx))
 		if a.Quotas.Has(dir) {
-			tallier = &quotaTallier{Tallier: tallier, fs: f, dir: dir}
+			tallier = &quotaTallier{Tallier: tallier, files: f, dir: dir}
 		}
 		return &tallySource{Tallier: tallier, who: who, form: form, disk: disk}, nil
 	}
@@ -70,7 +70,7 @@ func (s *tallySource) Next(ctx context.Context) ([]byte, error) {
 // A quotaTallier answers for a directory from the counts of its quota. It scans only while those are incomplete.
 type quotaTallier struct {
 	file.Tallier
-	fs    *FS
+	files *Files
 	dir   file.Ino
 	usage file.QuotaUsage
 }
@@ -78,10 +78,10 @@ type quotaTallier struct {
 func (q *quotaTallier) Run(ctx context.Context) (_ file.Tally, err error) {
 	bounded, cancel := context.WithTimeout(ctx, dc.OpTimeout)
 	defer cancel()
-	if err := q.fs.rights.Permit(bounded, file.Access{Ino: q.dir, Name: ".", Want: file.MayRead, Subtree: true}); err != nil {
+	if err := q.files.cfg.Rights.Permit(bounded, file.Access{Ino: q.dir, Name: ".", Want: file.MayRead, Subtree: true}); err != nil {
 		return file.Tally{}, err
 	}
-	if q.usage, err = q.fs.quotas.Usage(bounded, q.dir); err != nil {
+	if q.usage, err = q.files.cfg.Quotas.Usage(bounded, q.dir); err != nil {
 		return file.Tally{}, err
 	}
 	u := q.usage

@@ -1,4 +1,4 @@
-package datafs
+package control
 
 import (
 	"cmp"
@@ -17,8 +17,8 @@ import (
 )
 
 // cloneTree runs the command clone. Its ctx has no deadline.
-func (f *FS) cloneTree(ctx context.Context, dir file.Ino, args []string) error {
-	cloner := f.node.TreeCloner
+func (f *Files) cloneTree(ctx context.Context, dir file.Ino, args []string) error {
+	cloner := f.cfg.Node.TreeCloner
 	if cloner == nil {
 		return dc.Errorf(dc.Unsupported, "clone", "", "the service has no clones")
 	}
@@ -32,17 +32,18 @@ func (f *FS) cloneTree(ctx context.Context, dir file.Ino, args []string) error {
 	}
 	bounded, cancel := context.WithTimeout(ctx, dc.OpTimeout)
 	defer cancel()
-	if err := f.publishDirty(bounded); err != nil {
+	if err := f.core.PublishAll(bounded); err != nil {
 		return err
 	}
-	first, err := f.quotas.ReserveIn(bounded, dir, file.Amount{Files: 1}) // a full quota refuses before anything is copied
-	if first.Release(); err != nil {
+	first, err := f.cfg.Quotas.ReserveIn(bounded, dir, file.Amount{Files: 1}) // a full quota refuses before anything is copied
+	first.Release()
+	if err != nil {
 		return err
 	}
 	var room quota.Reservation
 	defer func() { room.ReleaseCounted(ctx) }()
 	c.Admit = func(size file.Amount) (err error) {
-		room, err = f.quotas.ReserveClone(ctx, dir, size)
+		room, err = f.cfg.Quotas.ReserveClone(ctx, dir, size)
 		return err
 	}
 	return cloner.CloneTree(synth.WithinGrants(ctx), c)

@@ -1,4 +1,4 @@
-package datafs
+package control
 
 import (
 	"cmp"
@@ -17,18 +17,18 @@ import (
 // A whereDir is .dc/where or .dc/pieces: it lists nothing, and has a file for each regular file of its directory.
 type whereDir struct {
 	synth.Dir
-	fs      *FS
+	files   *Files
 	dir     file.Ino
 	name    string
 	holders func(entries []dc.NodeID) string // gives the end of a line
 }
 
 func (w whereDir) Lookup(ctx context.Context, name string) (synth.Node, error) {
-	ctx = dc.WithPrincipal(ctx, w.fs.caller(ctx))
-	if err := cmp.Or(w.fs.rights.Admit(ctx), w.fs.rights.Permit(ctx, file.Access{Ino: w.dir, Name: "."})); err != nil {
+	ctx = dc.WithPrincipal(ctx, w.files.caller(ctx))
+	if err := cmp.Or(w.files.cfg.Rights.Admit(ctx), w.files.cfg.Rights.Permit(ctx, file.Access{Ino: w.dir, Name: "."})); err != nil {
 		return nil, err
 	}
-	a, err := w.fs.cfg.Service.Lookup(ctx, w.dir, name)
+	a, err := w.files.cfg.Node.Lookup(ctx, w.dir, name)
 	if err != nil {
 		return nil, err
 	}
@@ -42,16 +42,16 @@ func (w whereDir) Lookup(ctx context.Context, name string) (synth.Node, error) {
 // lines gives a line for each published run of a file's bytes, to one who may read them.
 // Columns, by tabs: offset, bytes, block, nodes.
 func (w whereDir) lines(ctx context.Context, ino file.Ino) (lines []byte, _ error) {
-	f := w.fs
+	f := w.files
 	ctx = dc.WithPrincipal(ctx, f.caller(ctx))
-	if _, err := f.cfg.Service.Stat(ctx, ino, fuse.R_OK); err != nil {
+	if _, err := f.cfg.Node.Stat(ctx, ino, fuse.R_OK); err != nil {
 		return nil, err
 	}
-	if err := f.rights.Permit(ctx, file.Access{Ino: ino, Want: file.MayRead}); err != nil {
+	if err := f.cfg.Rights.Permit(ctx, file.Access{Ino: ino, Want: file.MayRead}); err != nil {
 		return nil, err
 	}
 	for from, told := int64(0), 0; ; {
-		c, err := f.cfg.Service.Content(ctx, ino, from)
+		c, err := f.cfg.Node.Content(ctx, ino, from)
 		if err != nil {
 			return nil, err
 		}
@@ -65,10 +65,12 @@ func (w whereDir) lines(ctx context.Context, ino file.Ino) (lines []byte, _ erro
 			}
 			lines = fmt.Appendf(lines, "%d\t%d\t%s\t%s\n", e.Off, e.Len, e.Block, w.holders(e.Nodes))
 		}
-		if from = c.To; from >= c.Attr.Size {
+		from = c.To
+		if from >= c.Attr.Size {
 			return lines, nil
 		}
-		if told += len(c.Extents); told >= file.MaxWhereExtents {
+		told += len(c.Extents)
+		if told >= file.MaxWhereExtents {
 			return fmt.Appendf(lines, "%d\t%d\tmore\t-\n", from, c.Attr.Size-from), nil
 		}
 	}

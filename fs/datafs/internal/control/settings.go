@@ -1,4 +1,4 @@
-package datafs
+package control
 
 import (
 	"context"
@@ -27,7 +27,7 @@ var settings = []setting{
 	{"snapshot-every", "INTERVAL keep N, or off", parseSchedule, showSchedule},
 }
 
-func (s setting) set(f *FS, ctx context.Context, dir file.Ino, args []string) error {
+func (s setting) set(f *Files, ctx context.Context, dir file.Ino, args []string) error {
 	change, err := s.parse(args)
 	if err != nil {
 		return err
@@ -35,28 +35,27 @@ func (s setting) set(f *FS, ctx context.Context, dir file.Ino, args []string) er
 	return f.configure(ctx, dir, change)
 }
 
-func (f *FS) configure(ctx context.Context, dir file.Ino, change file.Settings) error {
-	service := f.node.Configurer
-	if service == nil {
+func (f *Files) configure(ctx context.Context, dir file.Ino, change file.Settings) error {
+	if f.cfg.Node.Configurer == nil {
 		return dc.Errorf(dc.Unsupported, "configure", "", "the service has no settings")
 	}
-	if err := f.keepOrder(ctx, nil); err != nil {
+	if err := f.core.KeepOrder(ctx); err != nil {
 		return err
 	}
 	if change.QuotaBytes != 0 || change.QuotaFiles != 0 {
-		return f.quotas.Set(ctx, dir, change)
+		return f.cfg.Quotas.Set(ctx, dir, change)
 	}
-	return service.Configure(ctx, dir, change)
+	return f.cfg.Node.Configurer.Configure(ctx, dir, change)
 }
 
 // showSettings gives the content of a directory's ctl file, which changes no setting when it is written back.
-func (f *FS) showSettings(ctx context.Context, dir file.Ino, commands []synth.Command) (text []byte, _ error) {
+func (f *Files) showSettings(ctx context.Context, dir file.Ino, commands []synth.Command) (text []byte, _ error) {
 	for _, c := range commands {
 		text = fmt.Appendf(text, "# %s\n", strings.TrimSpace(c.Name+" "+c.Usage))
 	}
 	var own file.Settings
 	effective, err := file.Effective(dir, func(ino file.Ino) (file.Attr, error) {
-		a, err := f.cfg.Service.Stat(ctx, ino, 0)
+		a, err := f.cfg.Node.Stat(ctx, ino, 0)
 		if ino == dir {
 			own = a.Settings
 		}
@@ -74,8 +73,8 @@ func (f *FS) showSettings(ctx context.Context, dir file.Ino, commands []synth.Co
 			text = fmt.Appendf(text, "%s%s %s\n", prefix, s.name, args)
 		}
 	}
-	if f.writeback != nil {
-		if err := f.writeback.CheckTree(ctx, dir); err != nil {
+	if f.cfg.Writeback != nil {
+		if err := f.cfg.Writeback.CheckTree(ctx, dir); err != nil {
 			text = fmt.Appendf(text, "# %s\n", oneColumn.Replace(err.Error()))
 		}
 	}

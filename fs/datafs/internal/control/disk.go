@@ -1,4 +1,4 @@
-package datafs
+package control
 
 import (
 	"cmp"
@@ -11,19 +11,19 @@ import (
 )
 
 // trustDisk runs the command trust-disk.
-func (f *FS) trustDisk(ctx context.Context, dir file.Ino, args []string) error {
+func (f *Files) trustDisk(ctx context.Context, dir file.Ino, args []string) error {
 	if len(args) != 0 {
 		return expected("no arguments")
 	}
 	ino, err := f.prepareMark(ctx, dir, file.DiskImage)
 	if err == nil {
-		_, err = f.node.DiskMarker.TrustDisk(ctx, ino)
+		_, err = f.cfg.Node.DiskMarker.TrustDisk(ctx, ino)
 	}
 	return dc.Wrap(err, "trust-disk", "")
 }
 
 // restoreDisk runs the command restore-disk, with which `dcctl backup restore` gives a file the mark that it had.
-func (f *FS) restoreDisk(ctx context.Context, dir file.Ino, args []string) error {
+func (f *Files) restoreDisk(ctx context.Context, dir file.Ino, args []string) error {
 	name, err := oneName(args[:min(len(args), 1)])
 	if err != nil {
 		return err
@@ -41,33 +41,33 @@ func (f *FS) restoreDisk(ctx context.Context, dir file.Ino, args []string) error
 	}
 	ino, err := f.prepareMark(ctx, dir, name)
 	if err == nil {
-		_, err = f.node.DiskMarker.RestoreDisk(ctx, ino, was)
+		_, err = f.cfg.Node.DiskMarker.RestoreDisk(ctx, ino, was)
 	}
 	return dc.Wrap(err, "restore-disk", "")
 }
 
 // prepareMark finds a file for an administrator, and commits what this node has written to it.
-func (f *FS) prepareMark(ctx context.Context, dir file.Ino, name string) (file.Ino, error) {
-	if who, _ := dc.PrincipalOf(ctx); !who.Privileged() || who.Job != "" || f.cfg.Worker {
+func (f *Files) prepareMark(ctx context.Context, dir file.Ino, name string) (file.Ino, error) {
+	if who, _ := dc.PrincipalOf(ctx); !who.Privileged() || who.Job != "" || f.cfg.Node.Worker {
 		return 0, dc.Errorf(dc.Denied, "", "", "only an administrator may, on a full member and outside tasks")
 	}
 	change := file.Access{Ino: dir, Name: name, Want: file.MayWrite} // a login may be limited to other paths
-	if err := cmp.Or(f.node.CheckDisks(), f.rights.Permit(ctx, change)); err != nil {
+	if err := cmp.Or(f.cfg.Node.CheckDisks(), f.cfg.Rights.Permit(ctx, change)); err != nil {
 		return 0, err
 	}
-	a, err := f.cfg.Service.Lookup(ctx, dir, name)
+	a, err := f.cfg.Node.Lookup(ctx, dir, name)
 	if err != nil {
 		return 0, err
 	}
-	if err := f.publishDirty(ctx); err != nil {
+	if err := f.core.PublishAll(ctx); err != nil {
 		return 0, err
 	}
-	return a.Ino, f.node.CommitDeferred(ctx)
+	return a.Ino, f.cfg.Node.CommitDeferred(ctx)
 }
 
 // diskStatus returns the lines of a directory's .dc/stat about its image, if it has one.
-func (f *FS) diskStatus(ctx context.Context, dir file.Ino) ([]synth.Pair, error) {
-	a, err := f.cfg.Service.Lookup(ctx, dir, file.DiskImage)
+func (f *Files) diskStatus(ctx context.Context, dir file.Ino) ([]synth.Pair, error) {
+	a, err := f.cfg.Node.Lookup(ctx, dir, file.DiskImage)
 	if errors.Is(err, dc.NotFound) {
 		return nil, nil
 	} else if err != nil || !a.Disk.Image {

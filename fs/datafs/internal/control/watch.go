@@ -1,4 +1,4 @@
-package datafs
+package control
 
 import (
 	"bytes"
@@ -25,7 +25,7 @@ type savedWatch struct {
 }
 
 // watchFile is a directory's .dc/watch. It shows what its opener may see, from the open on.
-func (f *FS) watchFile(key string, dir file.Ino) synth.File {
+func (f *Files) watchFile(key string, dir file.Ino) synth.File {
 	return synth.Stream(key, synth.StreamSpec{Open: func(ctx context.Context, flags uint32) (synth.Source, error) {
 		if flags&unix.O_ACCMODE != unix.O_RDONLY {
 			return nil, dc.Errorf(dc.Denied, "open", ".dc/watch", "the file is read-only")
@@ -39,8 +39,8 @@ func (f *FS) watchFile(key string, dir file.Ino) synth.File {
 			return nil, err
 		}
 		var w file.Watch
-		if service := f.node.WatchResumer; service != nil && resumed {
-			w, err = service.ResumeWatch(dc.WithPrincipal(ctx, who), dir, saved.Plain, saved.Position)
+		if resumer := f.cfg.Node.WatchResumer; resumer != nil && resumed {
+			w, err = resumer.ResumeWatch(dc.WithPrincipal(ctx, who), dir, saved.Plain, saved.Position)
 		} else {
 			saved.Plain = who.UID == 0 && !synth.Privileged(ctx)
 			w, err = f.startWatch(dc.WithPrincipal(ctx, who), dir, saved.Plain)
@@ -59,27 +59,27 @@ func (f *FS) watchFile(key string, dir file.Ino) synth.File {
 }
 
 // watchPosition returns nil if the service cannot resume w.
-func (f *FS) watchPosition(w file.Watch, plain bool) synth.Position {
+func (f *Files) watchPosition(w file.Watch, plain bool) synth.Position {
 	resumable, ok := w.(file.ResumableWatch)
-	if !ok || f.node.WatchResumer == nil {
+	if !ok || f.cfg.Node.WatchResumer == nil {
 		return nil
 	}
 	return func() (json.RawMessage, error) { return handover.Marshal(savedWatch{plain, resumable.Position()}) }
 }
 
-func (f *FS) startWatch(ctx context.Context, dir file.Ino, plain bool) (file.Watch, error) {
-	service := f.node.Watcher
-	if service == nil {
+func (f *Files) startWatch(ctx context.Context, dir file.Ino, plain bool) (file.Watch, error) {
+	watcher := f.cfg.Node.Watcher
+	if watcher == nil {
 		return nil, dc.Errorf(dc.Unsupported, "open", ".dc/watch", "the service reports no changes")
 	}
-	if err := cmp.Or(f.rights.Admit(ctx), f.rights.Permit(ctx, file.Access{Ino: dir, Want: file.MayRead})); err != nil {
+	if err := cmp.Or(f.cfg.Rights.Admit(ctx), f.cfg.Rights.Permit(ctx, file.Access{Ino: dir, Want: file.MayRead})); err != nil {
 		return nil, err
 	}
-	w, err := service.Watch(ctx, dir, plain)
+	w, err := watcher.Watch(ctx, dir, plain)
 	if err != nil {
 		return nil, err
 	}
-	a, err := f.cfg.Service.Stat(ctx, dir, unix.R_OK|unix.X_OK) // only now, so that no removal falls between the two
+	a, err := f.cfg.Node.Stat(ctx, dir, unix.R_OK|unix.X_OK) // only now, so that no removal falls between the two
 	if err == nil && a.Nlink == 0 {
 		err = dc.Errorf(dc.NotFound, "open", ".dc/watch", "the directory has been removed")
 	}
@@ -173,7 +173,8 @@ func (c *watchCount) remove(uid uint32) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.all--
-	if c.byUser[uid]--; c.byUser[uid] == 0 {
+	c.byUser[uid]--
+	if c.byUser[uid] == 0 {
 		delete(c.byUser, uid)
 	}
 }

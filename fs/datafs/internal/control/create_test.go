@@ -1,4 +1,4 @@
-package datafs
+package control
 
 import (
 	"strings"

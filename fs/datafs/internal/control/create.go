@@ -1,4 +1,4 @@
-package datafs
+package control
 
 import (
 	"context"
@@ -13,7 +13,7 @@ import (
 
 // creator is a directory's .dc/create. The command is not one of ctl, because each lookup of that file asks for the
 // directory's settings, and the kernel makes concurrent lookups of a name wait for each other.
-func (f *FS) creator(key string, dir file.Ino, who dc.Principal) synth.File {
+func (f *Files) creator(key string, dir file.Ino, who dc.Principal) synth.File {
 	return synth.Ctl(key, synth.CtlSpec{Path: ".dc/create", WholeLines: true, Commands: []synth.Command{{
 		Name: "create", Usage: "NAME [data=BASE64] [mtime=NANOSECONDS] [umask=OCTAL] [user.KEY=BASE64]",
 		Unaudited: true,
@@ -24,28 +24,28 @@ func (f *FS) creator(key string, dir file.Ino, who dc.Principal) synth.File {
 }
 
 // createFilled runs the command create, which makes a small file with its content in one commit.
-func (f *FS) createFilled(ctx context.Context, dir file.Ino, args []string) error {
+func (f *Files) createFilled(ctx context.Context, dir file.Ino, args []string) error {
 	m, err := parseCreate(dir, args)
 	if err != nil {
 		return err
 	}
-	if err := f.cfg.Formats.Check(dc.Format013); err != nil { // an older leader would make an empty file
+	if err := f.cfg.Node.Formats.Check(dc.Format013); err != nil { // an older leader would make an empty file
 		return err
 	}
-	if err := f.keepOrder(ctx, nil); err != nil {
+	if err := f.core.KeepOrder(ctx); err != nil {
 		return err
 	}
-	room, err := f.quotas.ReserveIn(ctx, dir, file.Amount{Files: 1, Bytes: int64(len(m.Fill.Data))})
+	room, err := f.cfg.Quotas.ReserveIn(ctx, dir, file.Amount{Files: 1, Bytes: int64(len(m.Fill.Data))})
 	if err != nil {
 		return err
 	}
 	defer room.Release()
-	a, _, err := f.cfg.Service.Make(ctx, m)
+	a, _, err := f.cfg.Node.Make(ctx, m)
 	if err != nil {
 		return err
 	}
-	f.quotas.Note(a)
-	return f.syncDeferred(ctx, dir)
+	f.cfg.Quotas.Note(a)
+	return f.core.SyncDeferred(ctx, dir)
 }
 
 func parseCreate(dir file.Ino, args []string) (m file.Make, err error) {
@@ -74,7 +74,8 @@ func parseCreate(dir file.Ino, args []string) (m file.Make, err error) {
 		default:
 			return m, expected("only data, mtime, umask and one attribute")
 		}
-		if seen[key] = true; err != nil {
+		seen[key] = true
+		if err != nil {
 			return m, dc.Errorf(dc.Invalid, "", "", "the value of %s: %w", key, err)
 		}
 	}
