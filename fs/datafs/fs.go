@@ -80,6 +80,7 @@ type FS struct {
 	pages    pageDropper
 
 	snapshots *snapshots.Tree
+	files     Files
 
 	fence       dc.Fence   // see synth.Guest
 	volumeFiles []file.Ino // see BeginTask

@@ -7,6 +7,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/daemonfs"
 	"missingos/fs/datafs/internal/kernelcache"
 	"missingos/fs/datafs/internal/request"
 	"missingos/fs/datafs/internal/snapshots"
@@ -72,6 +73,20 @@ func (f *FS) Guest(door *synth.Door, left map[uint64]uint32) (_ fuse.RawFileSyst
 	return g, g.leave
 }
 
+// BeginTask names the first attempt of a task's connection. handedOver says that the daemon which has served it before
+// has stopped cleanly. A volume that is a file counts as open from now on, so that it outlives its name.
+func (f *FS) BeginTask(g *synth.Guest, handedOver bool) {
+	f.Attempts.BeginTask(g, handedOver)
+	f.fence, f.pages.root = g.Fence, g.Root
+	opens := f.opens
+	for _, v := range g.Volumes {
+		if opens != nil && !v.Dir {
+			opens.Opened(file.Ino(v.Ino))
+			f.volumeFiles = append(f.volumeFiles, file.Ino(v.Ino))
+		}
+	}
+}
+
 // inherit takes the flags of the handles that an earlier daemon has closed.
 func (f *FS) inherit(flags map[uint64]uint32) {
 	f.inherited = flags
@@ -86,6 +101,9 @@ func (s *shared) view(door *synth.Door, guest bool) *FS {
 		kernel: kernelcache.New(s.cfg.Service, guest), handles: map[uint64]*handle{}, dirs: map[uint64]*dirHandle{},
 	}
 	f.req = s.requests.NewConn(door, guest, s.rights, origin{f})
+	f.files = daemonfs.New(daemonfs.Config{
+		Node: s.node, Rights: s.rights, Quotas: s.quotas, Holders: s.volumes, Blocks: s.blocks, Core: daemonCore{f},
+	})
 	f.snapshots = snapshots.New(snapshots.Config{
 		Node: s.node, Rights: s.rights, Blocks: s.blocks, Door: door, Requests: f.req, Core: snapshotCore{f},
 	})

@@ -1,22 +1,14 @@
 package datafs
 
 import (
-	"context"
-
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"missingos/fs/datafs/internal/snapshots"
-	"missingos/srv/dc/file"
 )
 
 // A SnapshotImage is the image of a disk in a snapshot (docs/design/disk-snapshots.md). Calls are made as ctx's
 // principal, and may be concurrent. It needs no closing.
 type SnapshotImage = snapshots.Image
-
-// OpenSnapshotImage opens an image that [Files.SnapshotVolume] has found. A full member is refused an untrusted one.
-func (f Files) OpenSnapshotImage(ctx context.Context, ino file.Ino, id file.SnapshotID) (*SnapshotImage, error) {
-	return snapshots.OpenImage(ctx, f.fs.node, f.fs.blocks, ino, id)
-}
 
 // SnapshotServer gives the server of the snapshots, and tells whether a node id is one of theirs.
 func (f *FS) SnapshotServer(id uint64) (fuse.RawFileSystem, bool) {

@@ -1,4 +1,4 @@
-package datafs
+package daemonfs
 
 import (
 	"context"
@@ -12,8 +12,9 @@ func (f Files) List(ctx context.Context, name string) (all []file.Entry, err err
 	dir, err := f.Stat(ctx, name)
 	for after := ""; err == nil; after = all[len(all)-1].Name {
 		var page []file.Entry
-		page, err = f.fs.cfg.Service.List(ctx, dir.Ino, after, service.DirPage)
-		if all = append(all, page...); len(page) < service.DirPage {
+		page, err = f.cfg.Node.List(ctx, dir.Ino, after, service.DirPage)
+		all = append(all, page...)
+		if len(page) < service.DirPage {
 			break
 		}
 	}

@@ -1,13 +1,10 @@
-package datafs
+package daemonfs
 
 import (
 	"context"
 	"errors"
-	"io"
 	"io/fs"
 	"path"
-
-	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -29,10 +26,7 @@ type filler struct {
 	uid, gid uint32
 }
 
-const (
-	unfilledDir = file.Dir | 0o700
-	fillBytes   = dc.MiB
-)
+const unfilledDir = file.Dir | 0o700
 
 func (f filler) fill(ctx context.Context, dir file.Ino, at string) error {
 	entries, err := fs.ReadDir(f.from, at)
@@ -54,7 +48,7 @@ func (f filler) fill(ctx context.Context, dir file.Ino, at string) error {
 			return err
 		}
 	}
-	return f.fs.syncDeferred(ctx, dir)
+	return f.cfg.Core.SyncDeferred(ctx, dir)
 }
 
 // unlessUnreadable passes over a source that is missing, or that a daemon which is not root may not read.
@@ -87,7 +81,7 @@ func (f filler) copyLink(ctx context.Context, dir file.Ino, name string) error {
 	if err != nil || a.UID != 0 || a.Mode != link.Mode {
 		return err
 	}
-	if found, err := f.fs.cfg.Service.Readlink(ctx, a.Ino); err != nil || string(found) != target {
+	if found, err := f.cfg.Node.Readlink(ctx, a.Ino); err != nil || string(found) != target {
 		return err
 	}
 	return f.give(ctx, a.Ino, nil)
@@ -95,16 +89,16 @@ func (f filler) copyLink(ctx context.Context, dir file.Ino, name string) error {
 
 func (f filler) makeOrFind(ctx context.Context, m file.Make) (file.Attr, error) {
 	m.Exclusive = true
-	a, _, err := f.fs.cfg.Service.Make(ctx, m)
+	a, _, err := f.cfg.Node.Make(ctx, m)
 	if errors.Is(err, dc.Exists) {
-		return f.fs.cfg.Service.Lookup(ctx, m.Dir, m.Name)
+		return f.cfg.Node.Lookup(ctx, m.Dir, m.Name)
 	}
 	return a, err
 }
 
 func (f filler) copyFile(ctx context.Context, dir file.Ino, name string, mode uint32) error {
-	service := f.fs.cfg.Service
-	if _, err := service.Lookup(ctx, dir, path.Base(name)); !errors.Is(err, dc.NotFound) {
+	names := f.cfg.Node
+	if _, err := names.Lookup(ctx, dir, path.Base(name)); !errors.Is(err, dc.NotFound) {
 		return err
 	}
 	source, err := f.from.Open(name)
@@ -113,41 +107,25 @@ func (f filler) copyFile(ctx context.Context, dir file.Ino, name string, mode ui
 	}
 	defer source.Close()
 	nameless := file.Make{Dir: dir, Mode: file.Regular | mode, Nameless: true, Linkable: true, Open: true}
-	a, _, err := service.Make(ctx, nameless)
+	a, _, err := names.Make(ctx, nameless)
 	if err != nil {
 		return err
 	}
-	defer service.Closed(a.Ino)
-	if err := f.use(ctx, a.Ino, fuse.W_OK, func(h *handle) error { return writeAll(ctx, h, source) }); err != nil {
+	defer names.Closed(a.Ino)
+	fill := func(c *file.Content) error { return f.cfg.Core.Fill(ctx, c, source) }
+	if err := f.change(ctx, a.Ino, fill); err != nil {
 		return err
 	}
 	if err := f.give(ctx, a.Ino, nil); err != nil {
 		return err
 	}
-	if _, err = service.Link(ctx, a.Ino, dir, path.Base(name)); errors.Is(err, dc.Exists) {
+	if _, err = names.Link(ctx, a.Ino, dir, path.Base(name)); errors.Is(err, dc.Exists) {
 		return nil
 	}
 	return err
 }
 
-func writeAll(ctx context.Context, h *handle, source io.Reader) error {
-	who, _ := dc.PrincipalOf(ctx)
-	defer h.inode.afterChange(ctx, nil)
-	for off := int64(0); ; {
-		p, err := io.ReadAll(io.LimitReader(source, fillBytes))
-		if err != nil {
-			return err
-		} else if len(p) == 0 {
-			return h.told(ctx, h.inode.sync(ctx))
-		}
-		if err := h.inode.write(ctx, who, h, false, off, p); err != nil {
-			return err
-		}
-		off += int64(len(p))
-	}
-}
-
 func (f filler) give(ctx context.Context, ino file.Ino, mode *uint32) error {
-	_, err := f.fs.cfg.Service.SetAttr(ctx, ino, file.SetAttr{UID: &f.uid, GID: &f.gid, Mode: mode})
+	_, err := f.cfg.Node.SetAttr(ctx, ino, file.SetAttr{UID: &f.uid, GID: &f.gid, Mode: mode})
 	return err
 }

@@ -1,35 +1,53 @@
-package datafs
+package images
 
 import (
 	"cmp"
 	"context"
 
-	"github.com/hanwen/go-fuse/v2/fuse"
-
 	"missingos/fs/datafs/internal/extents"
+	"missingos/fs/datafs/internal/quota"
+	"missingos/fs/datafs/internal/service"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
+
+// A File is the open file of an image. All its writes and commits are made under the holder's token.
+type File interface {
+	// Attr returns the attributes that were heard of last.
+	Attr() file.Attr
+	// Dirty tells whether writes are buffered.
+	Dirty() bool
+	// Read fills p from off on, with the buffered writes.
+	Read(ctx context.Context, p []byte, off int64) error
+	// Extents gives committed content that is known at off, and tells whether writes are buffered in [off, end).
+	Extents(ctx context.Context, off, end int64) (_ *file.Content, buffered bool, _ error)
+	// Write buffers a copy of p.
+	Write(ctx context.Context, p []byte, off int64) error
+	// Flush publishes the buffered writes.
+	Flush(ctx context.Context) error
+	// Commit publishes them, and then c.
+	Commit(ctx context.Context, c file.Commit) error
+	// Lost returns an error if writes have been lost.
+	Lost(ctx context.Context) error
+	// Close drops the buffered writes, and releases the file.
+	Close()
+}
 
 // An Image is the file of a disk, as its holder uses it (docs/design/disks.md). Calls are made as ctx's principal, and
 // may be concurrent. After dc.Unavailable, dc.Again, dc.Conflict or dc.NoSpace nothing is lost, and the call may be
 // repeated. After any other error, earlier writes may be lost. The calls of a check and a mount are to have
 // file.DeleteReserve, which also exempts them from quotas.
 type Image struct {
-	handle *handle
-	token  uint64
-	space  *imageSpace
+	node  *service.Node
+	file  File
+	quota *quota.File
+	token uint64
+	space *imageSpace
 }
 
-// OpenImage opens an image that this node holds under a token. Any earlier Image of it must have been closed.
-func (f Files) OpenImage(ctx context.Context, ino file.Ino, token uint64) (*Image, error) {
-	c, err := f.fs.cfg.Service.Open(f.fs.node.Here(ctx), ino, fuse.R_OK)
-	if err != nil {
-		return nil, err
-	}
-	n := f.fs.acquire(&c)
-	i := &Image{handle: &handle{inode: n, losses: n.lossesSoFar()}, token: token, space: new(imageSpace)}
-	i.handle.fence.Store(new(file.DiskFence(ino, token)))
+// Open takes over a file that this node holds under a token. If it fails, it has closed the file.
+func Open(node *service.Node, f File, room *quota.File, token uint64) (*Image, error) {
+	i := &Image{node: node, file: f, quota: room, token: token, space: new(imageSpace)}
 	if err := i.checkHeld(); err != nil {
 		i.Close()
 		return nil, err
@@ -38,7 +56,7 @@ func (f Files) OpenImage(ctx context.Context, ino file.Ino, token uint64) (*Imag
 }
 
 // Attr returns the attributes that were heard of last.
-func (i *Image) Attr() file.Attr { return i.handle.inode.attr() }
+func (i *Image) Attr() file.Attr { return i.file.Attr() }
 
 // checkHeld fails once this node has heard of a later holder. It has if it knows any extent that the successor wrote.
 func (i *Image) checkHeld() error {
@@ -61,9 +79,8 @@ func (i *Image) checkRange(off int64, p []byte) error {
 // ReadAt fills p. It never returns bytes of a later holder, nor old ones in the place of a lost write. dc.Corrupt
 // says that a block of this range has no good copy, and that all writes still hold.
 func (i *Image) ReadAt(ctx context.Context, p []byte, off int64) error {
-	n := i.handle.inode
-	_, err := n.read(n.fs.node.Here(ctx), off, p)
-	lost := i.handle.told(ctx, nil)
+	err := i.file.Read(i.node.Here(ctx), p, off)
+	lost := i.file.Lost(ctx)
 	if lost != nil && dc.KindOf(lost) == dc.Corrupt {
 		lost = dc.Errorf(dc.Internal, "", "", "%v", lost)
 	}
@@ -75,11 +92,11 @@ func (i *Image) WriteAt(ctx context.Context, p []byte, off int64) error {
 	if err := i.checkRange(off, p); err != nil {
 		return err
 	}
-	ctx = i.handle.inode.fs.node.Here(ctx)
-	return i.withRoom(ctx, func() error { return i.write(ctx, p, off) })
+	ctx = i.node.Here(ctx)
+	return i.withRoom(ctx, func() error { return i.writeInQuota(ctx, p, off) })
 }
 
-func (i *Image) write(ctx context.Context, p []byte, off int64) error {
+func (i *Image) writeInQuota(ctx context.Context, p []byte, off int64) error {
 	i.space.mu.Lock()
 	defer i.space.mu.Unlock()
 	room, err := i.admitLocked(ctx, p, off)
@@ -87,8 +104,7 @@ func (i *Image) write(ctx context.Context, p []byte, off int64) error {
 		return err
 	}
 	defer room.Release()
-	who, _ := dc.PrincipalOf(ctx)
-	err = i.handle.inode.write(ctx, who, i.handle, false, off, p)
+	err = i.file.Write(ctx, p, off)
 	if err == nil && i.space.journal != nil {
 		i.space.journal.Written(p, off)
 	}
@@ -98,29 +114,28 @@ func (i *Image) write(ctx context.Context, p []byte, off int64) error {
 // Flush makes all earlier writes durable. Publishing does that: each lies below the file's size, so its block is synced
 // before its commit.
 func (i *Image) Flush(ctx context.Context) error {
-	n := i.handle.inode
-	ctx = n.fs.node.Here(ctx)
-	err := i.withRoom(ctx, func() error { return n.flush(ctx) })
-	return cmp.Or(i.handle.told(ctx, nil), err, i.checkHeld())
+	ctx = i.node.Here(ctx)
+	err := i.withRoom(ctx, func() error { return i.file.Flush(ctx) })
+	return cmp.Or(i.file.Lost(ctx), err, i.checkHeld())
 }
 
 // Discard makes a hole from off on, and tells how far it has come towards end.
 func (i *Image) Discard(ctx context.Context, off, end int64) (next int64, _ error) {
-	n := i.handle.inode
-	v, err := n.look(n.fs.node.Here(ctx), off, end)
+	ctx = i.node.Here(ctx)
+	content, buffered, err := i.file.Extents(ctx, off, end)
 	if err != nil {
 		return 0, err
 	}
-	next = min(end, v.content.To) // which bounds the extents that one command removes
+	next = min(end, content.To) // which bounds the extents that one command removes
 	empty := false
-	for from, to := range extents.Holes(v.content, off, next) {
+	for from, to := range extents.Holes(content, off, next) {
 		empty = from == off && to == next
 	}
-	if empty && v.local.Empty() {
+	if empty && !buffered {
 		return next, nil
 	}
 	hole := file.Commit{Pieces: []file.Piece{{Off: off, Len: next - off}}}
-	return next, i.withRoom(n.fs.node.Here(ctx), func() error { return i.commit(ctx, hole) })
+	return next, i.withRoom(ctx, func() error { return i.file.Commit(ctx, hole) })
 }
 
 // Grow makes the image at least that large.
@@ -128,47 +143,13 @@ func (i *Image) Grow(ctx context.Context, sizeBytes int64) error {
 	if sizeBytes <= i.Attr().Size {
 		return nil
 	}
-	return i.commit(ctx, file.Commit{Size: sizeBytes})
+	return i.file.Commit(i.node.Here(ctx), file.Commit{Size: sizeBytes})
 }
 
 // MarkMade records that the image has a file system, so that it is never formatted again.
 func (i *Image) MarkMade(ctx context.Context) error {
-	return i.commit(ctx, file.Commit{DiskMade: true})
+	return i.file.Commit(i.node.Here(ctx), file.Commit{DiskMade: true})
 }
 
-// commit publishes the writes and then c. It is ordered as they are, so a delayed attempt undoes no later write.
-func (i *Image) commit(ctx context.Context, c file.Commit) error {
-	n := i.handle.inode
-	ctx = dc.WithFence(n.fs.node.Here(ctx), i.handle.condition())
-	if err := n.begin(ctx); err != nil {
-		return err
-	}
-	defer n.end()
-	if err := n.publish(ctx); err != nil {
-		return err
-	}
-	c.Ino, c.Mtime = n.ino, nowNano()
-	a, err := n.commitInOrder(ctx, c, func(c file.Commit) (file.Attr, error) { return n.fs.cfg.Service.Commit(ctx, c) })
-	if err != nil {
-		return err
-	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.changedAroundPagesLocked()
-	n.changedLocked(&c, a)
-	return nil
-}
-
-// Close drops the writes that are not published. A reader of the file may keep the inode, and the next mount on this
-// node must not see them.
-func (i *Image) Close() {
-	n := i.handle.inode
-	n.turn <- struct{}{} // whoever has it is done within dc.OpTimeout
-	n.mu.Lock()
-	n.dropLocked(errClosed)
-	n.writes.SetLost(i.handle.condition(), nil)
-	n.mu.Unlock()
-	n.end()
-	n.fs.release(n)
-	n.fs.cfg.Service.Closed(n.ino)
-}
+// Close drops the writes that are not published.
+func (i *Image) Close() { i.file.Close() }

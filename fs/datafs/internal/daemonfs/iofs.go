@@ -1,4 +1,4 @@
-package datafs
+package daemonfs
 
 import (
 	"context"
@@ -42,12 +42,12 @@ func (f ioFS) ReadLink(name string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	target, err := f.files.fs.cfg.Service.Readlink(f.ctx, a.Ino)
+	target, err := f.files.cfg.Node.Readlink(f.ctx, a.Ino)
 	return string(target), err
 }
 
 func (f ioFS) ReadDir(name string) (all []fs.DirEntry, err error) {
-	names := f.files.fs.cfg.Service
+	names := f.files.cfg.Node
 	a, err := f.files.readable(f.ctx, name, true)
 	for after, more := "", true; more && err == nil; {
 		var page []file.Entry
@@ -74,7 +74,8 @@ func (f *ioFile) Read(p []byte) (int, error) {
 		return 0, err
 	}
 	n, err := f.fs.files.readAt(f.fs.ctx, f.info.attr.Ino, p, f.off)
-	if f.off += int64(n); err == nil && n < len(p) {
+	f.off += int64(n)
+	if err == nil && n < len(p) {
 		err = io.EOF
 	}
 	return n, err
@@ -87,7 +88,7 @@ type ioInfo struct {
 
 func (i ioInfo) Name() string       { return i.name }
 func (i ioInfo) Size() int64        { return i.attr.Size }
-func (i ioInfo) ModTime() time.Time { return timeOf(i.attr.Mtime) }
+func (i ioInfo) ModTime() time.Time { return time.Unix(0, i.attr.Mtime) }
 func (i ioInfo) IsDir() bool        { return i.attr.IsDir() }
 func (i ioInfo) Sys() any           { return i.attr }
 

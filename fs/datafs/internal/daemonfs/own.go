@@ -1,4 +1,4 @@
-package datafs
+package daemonfs
 
 import (
 	"context"
@@ -22,7 +22,7 @@ func (f Files) OwnDir(ctx context.Context, name string, uid, gid, mode uint32) e
 			return err
 		}
 		create := file.Make{Dir: a.Ino, Name: path.Base(name), Mode: file.Dir | mode, Exclusive: true}
-		if a, _, err = f.fs.cfg.Service.Make(ctx, create); errors.Is(err, dc.Exists) {
+		if a, _, err = f.cfg.Node.Make(ctx, create); errors.Is(err, dc.Exists) {
 			a, err = f.walk(ctx, name, false)
 		}
 	}
@@ -32,7 +32,7 @@ func (f Files) OwnDir(ctx context.Context, name string, uid, gid, mode uint32) e
 		err = dc.Errorf(dc.Denied, "", "", "%s/%s must be a directory that only uid %d can change; have root repair it",
 			service.UsualPath, name, uid)
 	case a.UID != uid: // also if an earlier call was interrupted here
-		_, err = f.fs.cfg.Service.SetAttr(ctx, a.Ino, file.SetAttr{UID: &uid, GID: &gid})
+		_, err = f.cfg.Node.SetAttr(ctx, a.Ino, file.SetAttr{UID: &uid, GID: &gid})
 	}
 	return err
 }

@@ -1,4 +1,4 @@
-package datafs
+package daemonfs
 
 import (
 	"cmp"
@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/datafs/internal/service"
-	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/pathname"
@@ -29,7 +28,7 @@ func (f Files) Volume(ctx context.Context, s work.Source) (*work.Volume, error) 
 	if who.UID != 0 || s.UID == 0 {
 		return f.volume(ctx, s)
 	}
-	v, err := Files{fs: f.fs, rootsOnly: true}.volume(ctx, s)
+	v, err := Files{cfg: f.cfg, rootsOnly: true}.volume(ctx, s)
 	if !errors.Is(err, errNotRoots) {
 		return v, err
 	}
@@ -45,7 +44,7 @@ var errNotRoots = errors.New("users other than root can change its path")
 // checkRootsName returns errNotRoots if a user other than root can have put entry into dir. In a sticky directory
 // they can move a link of root into place, but only such a directory of root as they can write to.
 func (f Files) checkRootsName(ctx context.Context, dir file.Ino, entry file.Attr, exists bool) error {
-	d, err := f.fs.cfg.Service.Stat(ctx, dir, 0)
+	d, err := f.cfg.Node.Stat(ctx, dir, 0)
 	if err != nil {
 		return err
 	}
@@ -106,7 +105,7 @@ func (f Files) checkSource(ctx context.Context, s work.Source, found realPath) e
 	if !s.ReadOnly {
 		want |= file.MayWrite
 	}
-	if err := f.fs.rights.Permit(ctx, file.Access{Ino: a.Ino, Want: want}); err != nil || !s.Exclusive {
+	if err := f.cfg.Rights.Permit(ctx, file.Access{Ino: a.Ino, Want: want}); err != nil || !s.Exclusive {
 		return err
 	}
 	if who, _ := dc.PrincipalOf(ctx); a.Mode&unix.S_ISVTX != 0 && who.UID != 0 && who.UID != a.UID {
@@ -148,14 +147,14 @@ func (f Files) makeSource(ctx context.Context, s work.Source) error {
 	if err != nil {
 		return err
 	}
-	name, names := path.Base(s.Path), f.fs.cfg.Service
+	name, names := path.Base(s.Path), f.cfg.Node
 	if who, _ := dc.PrincipalOf(ctx); who.UID == s.UID && who.GID == s.GID {
 		_, err = f.makeDir(ctx, dir, name)
 		return ignoreExists(err)
 	}
 	// It gets its name last, so that no failure leaves the source with the wrong owner.
 	temporary := ".volume-" + rand.Text()
-	if err := f.fs.rights.Permit(ctx, file.Access{Ino: dir, Name: name, Want: file.MayWrite}); err != nil {
+	if err := f.cfg.Rights.Permit(ctx, file.Access{Ino: dir, Name: name, Want: file.MayWrite}); err != nil {
 		return err
 	}
 	a, _, err := names.Make(ctx, file.Make{Dir: dir, Name: temporary, Mode: volumeMode, Exclusive: true})
@@ -194,10 +193,10 @@ func (f Files) makeDirs(ctx context.Context, name string) (file.Ino, error) {
 }
 
 func (f Files) makeDir(ctx context.Context, dir file.Ino, name string) (file.Attr, error) {
-	if err := f.fs.rights.Permit(ctx, file.Access{Ino: dir, Name: name, Want: file.MayWrite}); err != nil {
+	if err := f.cfg.Rights.Permit(ctx, file.Access{Ino: dir, Name: name, Want: file.MayWrite}); err != nil {
 		return file.Attr{}, err
 	}
-	a, _, err := f.fs.cfg.Service.Make(ctx, file.Make{Dir: dir, Name: name, Mode: volumeMode, Exclusive: true})
+	a, _, err := f.cfg.Node.Make(ctx, file.Make{Dir: dir, Name: name, Mode: volumeMode, Exclusive: true})
 	return a, err
 }
 
@@ -208,31 +207,17 @@ func ignoreExists(err error) error {
 	return err
 }
 
-// BeginTask names the first attempt of a task's connection. handedOver says that the daemon which has served it before
-// has stopped cleanly. A volume that is a file counts as open from now on, so that it outlives its name.
-func (f *FS) BeginTask(g *synth.Guest, handedOver bool) {
-	f.Attempts.BeginTask(g, handedOver)
-	f.fence, f.pages.root = g.Fence, g.Root
-	opens := f.opens
-	for _, v := range g.Volumes {
-		if opens != nil && !v.Dir {
-			opens.Opened(file.Ino(v.Ino))
-			f.volumeFiles = append(f.volumeFiles, file.Ino(v.Ino))
-		}
-	}
-}
-
 // FirstBelow returns the first of some volumes that lies in the directory of top, or nil. It looks as the daemon.
 func (f Files) FirstBelow(ctx context.Context, top *work.Volume, volumes []*work.Volume) (*work.Volume, error) {
-	return f.fs.volumes.FirstBelow(ctx, top, volumes)
+	return f.cfg.Holders.FirstBelow(ctx, top, volumes)
 }
 
 // RollingBack tells whether any node is rolling back a volume, a part of it, or a directory above it.
 func (f Files) RollingBack(ctx context.Context, v *work.Volume) (bool, error) {
-	return f.fs.volumes.RollingBack(ctx, v)
+	return f.cfg.Holders.RollingBack(ctx, v)
 }
 
 // HeldDisks lists the disks that tasks hold in a tree. top may also be an image.
 func (f Files) HeldDisks(ctx context.Context, top file.Ino) ([]*work.Volume, error) {
-	return f.fs.volumes.HeldDisks(ctx, top)
+	return f.cfg.Holders.HeldDisks(ctx, top)
 }

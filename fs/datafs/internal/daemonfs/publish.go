@@ -1,4 +1,4 @@
-package datafs
+package daemonfs
 
 import (
 	"context"
@@ -16,9 +16,9 @@ func (f Files) Publish(ctx context.Context, name, newName string) error {
 	if err != nil {
 		return err
 	}
-	_, err = f.fs.cfg.Service.Rename(ctx, dir.Ino, path.Base(name), dir.Ino, newName, unix.RENAME_NOREPLACE)
+	_, err = f.cfg.Node.Rename(ctx, dir.Ino, path.Base(name), dir.Ino, newName, unix.RENAME_NOREPLACE)
 	if err != nil {
 		return err
 	}
-	return f.fs.syncDeferred(ctx, dir.Ino)
+	return f.cfg.Core.SyncDeferred(ctx, dir.Ino)
 }

@@ -1,4 +1,4 @@
-package datafs
+package daemonfs
 
 import (
 	"cmp"
@@ -7,6 +7,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"missingos/fs/datafs/internal/images"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -14,13 +15,13 @@ import (
 // DiskImage finds the image of a disk in dir, which the caller must be allowed to read and write. If dir is empty, it
 // creates one of size 0 whose filesystem has yet to be made. Several callers may do so at once.
 func (f Files) DiskImage(ctx context.Context, dir file.Ino) (file.Attr, error) {
-	if err := cmp.Or(f.fs.node.CheckDisks(), f.checkMode(ctx, dir, fuse.X_OK)); err != nil {
+	if err := cmp.Or(f.cfg.Node.CheckDisks(), f.checkMode(ctx, dir, fuse.X_OK)); err != nil {
 		return file.Attr{}, err
 	}
-	a, err := f.fs.cfg.Service.Lookup(ctx, dir, file.DiskImage)
+	a, err := f.cfg.Node.Lookup(ctx, dir, file.DiskImage)
 	if errors.Is(err, dc.NotFound) {
 		if a, err = f.makeDiskImage(ctx, dir); errors.Is(err, dc.Exists) {
-			a, err = f.fs.cfg.Service.Lookup(ctx, dir, file.DiskImage)
+			a, err = f.cfg.Node.Lookup(ctx, dir, file.DiskImage)
 		}
 	}
 	if err == nil {
@@ -38,22 +39,22 @@ func (f Files) DiskImage(ctx context.Context, dir file.Ino) (file.Attr, error) {
 func (f Files) AttachDisk(
 	ctx context.Context, image file.Ino, was uint64, node dc.NodeID, worker bool,
 ) (file.Attr, error) {
-	if err := f.fs.node.CheckDisks(); err != nil {
+	if err := f.cfg.Node.CheckDisks(); err != nil {
 		return file.Attr{}, err
 	}
-	return f.fs.node.DiskMarker.AttachDisk(ctx, image, was, node, worker)
+	return f.cfg.Node.DiskMarker.AttachDisk(ctx, image, was, node, worker)
 }
 
 func (f Files) makeDiskImage(ctx context.Context, dir file.Ino) (file.Attr, error) {
-	a, err := f.fs.cfg.Service.Stat(ctx, dir, 0)
+	a, err := f.cfg.Node.Stat(ctx, dir, 0)
 	if err != nil {
 		return a, err
 	}
 	create := file.Access{Ino: dir, Name: file.DiskImage, Want: file.MayRead | file.MayWrite}
-	if err := cmp.Or(f.fs.rights.Permit(ctx, create), checkRootsTask(ctx, a, fuse.W_OK|fuse.X_OK)); err != nil {
+	if err := cmp.Or(f.cfg.Rights.Permit(ctx, create), checkRootsTask(ctx, a, fuse.W_OK|fuse.X_OK)); err != nil {
 		return a, err
 	}
-	a, _, err = f.fs.quotas.Make(ctx, file.Make{
+	a, _, err = f.cfg.Quotas.Make(ctx, file.Make{
 		Dir: dir, Name: file.DiskImage, Mode: file.Regular | 0o600, Exclusive: true, Disk: true,
 	})
 	return a, err
@@ -70,7 +71,7 @@ func (f Files) checkDiskImage(ctx context.Context, a file.Attr) error {
 	}
 	const both = fuse.R_OK | fuse.W_OK
 	err := cmp.Or(f.checkMode(ctx, a.Ino, both), checkRootsTask(ctx, a, both),
-		f.fs.rights.Permit(ctx, file.Access{Ino: a.Ino, Want: both}))
+		f.cfg.Rights.Permit(ctx, file.Access{Ino: a.Ino, Want: both}))
 	if errors.Is(err, dc.Denied) {
 		return dc.Errorf(dc.Denied, "", file.DiskImage,
 			"the job must be allowed to read and write it; submit it as the file's owner, or have that allowed: %w",
@@ -85,4 +86,13 @@ func checkRootsTask(ctx context.Context, a file.Attr, access uint32) error {
 		return dc.Errorf(dc.Denied, "", a.Ino.String(), "a task of uid 0 may not write it")
 	}
 	return nil
+}
+
+// OpenImage opens an image that this node holds under a token. Any earlier Image of it must have been closed.
+func (f Files) OpenImage(ctx context.Context, ino file.Ino, token uint64) (*images.Image, error) {
+	c, err := f.cfg.Node.Open(f.cfg.Node.Here(ctx), ino, fuse.R_OK)
+	if err != nil {
+		return nil, err
+	}
+	return f.cfg.Core.OpenImage(&c, token)
 }

@@ -1,4 +1,4 @@
-package datafs
+package images
 
 import (
 	"context"
@@ -29,9 +29,13 @@ type imageSpace struct {
 }
 
 // admitLocked finds room for a write in the quotas, and notes whether it makes the filesystem grow.
+//
+//  1. The writes of a check or a mount need no room.
+//  2. The filesystem's journal tells data from metadata. Data counts as growth, and needs room.
+//  3. Metadata needs room only for the blocks that it announces.
 func (i *Image) admitLocked(ctx context.Context, p []byte, off int64) (_ quota.Reservation, err error) {
-	n, s := i.handle.inode, i.space
-	if !n.dirtySince(0) {
+	s := i.space
+	if !i.file.Dirty() {
 		s.grows, s.announced = false, nil
 	}
 	if file.ReserveOf(ctx) == file.DeleteReserve {
@@ -49,9 +53,10 @@ func (i *Image) admitLocked(ctx context.Context, p []byte, off int64) (_ quota.R
 	}
 	if !metadata {
 		s.grows = true
-		return n.quota.ReserveRange(ctx, off, int64(len(p)))
+		return i.quota.ReserveRange(ctx, off, int64(len(p)))
 	}
-	if s.grows = s.grows || len(s.announced) > maxAnnounced; !s.grows {
+	s.grows = s.grows || len(s.announced) > maxAnnounced
+	if !s.grows {
 		s.announced = append(s.announced, announced...)
 	}
 	return i.reserveAnnouncedLocked(ctx, announced)
@@ -60,8 +65,7 @@ func (i *Image) admitLocked(ctx context.Context, p []byte, off int64) (_ quota.R
 // reserveAnnouncedLocked finds room for new metadata as it enters the journal. Later it cannot be refused, since every
 // mount would replay it.
 func (i *Image) reserveAnnouncedLocked(ctx context.Context, announced []int64) (quota.Reservation, error) {
-	n := i.handle.inode
-	room, refusal := n.quota.ReserveNew(ctx, int64(len(announced))*i.space.journal.BlockBytes())
+	room, refusal := i.quota.ReserveNew(ctx, int64(len(announced))*i.space.journal.BlockBytes())
 	if refusal == nil {
 		return room, nil
 	}
@@ -69,18 +73,18 @@ func (i *Image) reserveAnnouncedLocked(ctx context.Context, announced []int64) (
 	if err != nil || len(added) == 0 {
 		return nil, err
 	}
-	return n.quota.ReserveRange(ctx, added[0], i.space.journal.BlockBytes())
+	return i.quota.ReserveRange(ctx, added[0], i.space.journal.BlockBytes())
 }
 
 // skipStored sorts offsets, and returns them from the first that is in a hole, or at which it has failed.
 func (i *Image) skipStored(ctx context.Context, offsets []int64) ([]int64, error) {
 	slices.Sort(offsets)
 	for at, off := range offsets {
-		v, err := i.handle.inode.look(ctx, off, off+1)
+		content, _, err := i.file.Extents(ctx, off, off+1)
 		if err != nil {
 			return offsets[at:], err
 		}
-		for range extents.Holes(v.content, off, off+1) {
+		for range extents.Holes(content, off, off+1) {
 			return offsets[at:], nil
 		}
 	}
@@ -110,5 +114,5 @@ func (i *Image) flushIntoReserve(ctx context.Context, full error) (err error) {
 	if s.announced, err = i.skipStored(ctx, s.announced); err != nil || len(s.announced) > 0 {
 		return full
 	}
-	return i.handle.inode.flush(file.WithReserve(ctx, file.DeleteReserve))
+	return i.file.Flush(file.WithReserve(ctx, file.DeleteReserve))
 }

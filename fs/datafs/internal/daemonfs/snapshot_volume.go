@@ -1,4 +1,4 @@
-package datafs
+package daemonfs
 
 import (
 	"cmp"
@@ -19,10 +19,10 @@ import (
 // SnapshotVolume finds the image of a disk in a snapshot (docs/design/disk-snapshots.md). The caller must be allowed to
 // read it. For a task of another user, that user must.
 func (f Files) SnapshotVolume(ctx context.Context, s work.Source) (*work.Volume, error) {
-	if f.fs.node.Snapshotter == nil {
+	if f.cfg.Node.Snapshotter == nil {
 		return nil, dc.Errorf(dc.Unsupported, "", "", "the service has no snapshots")
 	}
-	if err := f.fs.cfg.Formats.Check(dc.Format015); err != nil {
+	if err := f.cfg.Node.Formats.Check(dc.Format015); err != nil {
 		return nil, err
 	}
 	ctx = asTaskUser(ctx, s)
@@ -44,7 +44,7 @@ func (f Files) SnapshotVolume(ctx context.Context, s work.Source) (*work.Volume,
 		return nil, dc.Errorf(dc.Invalid, "", "", "it has been replaced, and no longer leads to inode %d", s.Ino)
 	}
 	read := file.Access{Snapshot: snapshot.ID, Ino: image.Ino, Want: file.MayRead}
-	if err := cmp.Or(f.fs.rights.Permit(ctx, read), found.checkRoot(ctx, fuse.R_OK)); errors.Is(err, dc.Denied) {
+	if err := cmp.Or(f.cfg.Rights.Permit(ctx, read), found.checkRoot(ctx, fuse.R_OK)); errors.Is(err, dc.Denied) {
 		return nil, dc.Errorf(dc.Denied, "", file.DiskImage,
 			"the job must be allowed to read it; its owner can allow that, and take a new snapshot: %w", err)
 	} else if err != nil {
@@ -59,6 +59,11 @@ func (f Files) SnapshotVolume(ctx context.Context, s work.Source) (*work.Volume,
 	}
 	v.Image, v.DiskBytes, v.Untrusted = uint64(image.Ino), image.Size, image.Disk.Untrusted
 	return v, nil
+}
+
+// OpenSnapshotImage opens an image that [Files.SnapshotVolume] has found. A full member is refused an untrusted one.
+func (f Files) OpenSnapshotImage(ctx context.Context, ino file.Ino, id file.SnapshotID) (*snapshots.Image, error) {
+	return snapshots.OpenImage(ctx, f.cfg.Node, f.cfg.Blocks, ino, id)
 }
 
 // asTaskUser has the leaders check the modes, which no kernel has seen, for the user of a task.
@@ -84,7 +89,7 @@ func (f Files) findSnapshot(ctx context.Context, dir, name string) (found realPa
 	if err := cmp.Or(checkVolumeNames(found.names), f.checkMode(ctx, root, fuse.X_OK)); err != nil {
 		return found, s, err
 	}
-	s, err = f.fs.node.Snapshotter.FindSnapshot(ctx, root, name)
+	s, err = f.cfg.Node.Snapshotter.FindSnapshot(ctx, root, name)
 	return found, s, err
 }
 
@@ -93,7 +98,7 @@ func (f Files) descend(ctx context.Context, at realPath, s file.Snapshot, names 
 	if err := checkVolumeNames(names); err != nil {
 		return at, err
 	}
-	reader := f.fs.node.Snapshotter.InSnapshot(s.ID)
+	reader := f.cfg.Node.Snapshotter.InSnapshot(s.ID)
 	a, err := reader.Stat(ctx, s.Root)
 	at.names, at.attrs = append(at.names, ".dc/snapshots/"+s.Name), append(at.attrs, a)
 	for i := 0; i < len(names) && err == nil; i++ {
