@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"missingos/fs/datafs/internal/losses"
 	"missingos/fs/synth"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/work"
@@ -12,48 +13,42 @@ import (
 
 // Attempts follows the attempts of tasks that use one sandbox, or one shim without a sandbox, one after the other.
 type Attempts struct {
-	of   *losses
+	of   *losses.Losses
 	host bool
-	task atomic.Pointer[task]
+	task atomic.Pointer[losses.Task]
 }
 
 // BeginTask names the first attempt. handedOver says that the daemon which has served it before has stopped cleanly.
 func (a *Attempts) BeginTask(g *synth.Guest, handedOver bool) {
 	if g.Attempt != nil {
-		t := a.of.begin(idOf(g.Attempt), g.Service, a.host, g.Adopted, handedOver)
-		t.deadline.Store(int64(g.Lease))
-		t.outlivesLease.Store(g.OutlivesLease)
-		a.task.Store(t)
+		a.task.Store(a.of.Begin(g, a.host, handedOver))
 	}
 }
 
 // SetAttempt says which attempt runs from now on; nil if the last has ended.
 func (a *Attempts) SetAttempt(next *work.Attempt) {
 	last := a.task.Load()
-	if last == nil || next != nil && last.attempt == idOf(next) {
+	if last == nil || next != nil && last.ID() == losses.IDOf(next) {
 		return
 	}
 	if next != nil {
-		a.task.Store(a.of.begin(idOf(next), last.service, a.host, false, false))
+		a.task.Store(last.Next(losses.IDOf(next)))
 	}
-	last.retire()
-	_ = last.update(func() { last.gone = true })
+	last.Finish()
 }
 
 // SetLease says until when that attempt may run, as a time since boot. After a negative one it never may again.
 func (a *Attempts) SetLease(deadline time.Duration) {
 	if t := a.task.Load(); t != nil {
-		if t.deadline.Store(int64(deadline)); deadline < 0 {
-			t.retire()
-		}
+		t.SetLease(deadline)
 	}
 }
 
 // LoseDescriptor ends that attempt, which has used a descriptor that no daemon can serve any more.
-func (a *Attempts) LoseDescriptor() { a.task.Load().end(lostDescriptor) }
+func (a *Attempts) LoseDescriptor() { a.task.Load().End(losses.LostDescriptor) }
 
 // EndAfterCrash makes that attempt count as lost unless this daemon hands its connection over.
-func (a *Attempts) EndAfterCrash() error { return a.task.Load().countFragile(1) }
+func (a *Attempts) EndAfterCrash() error { return a.task.Load().CountFragile(1) }
 
 // HostTasks tells which callers of the node's own mount belong to tasks. driver.Driver is one.
 type HostTasks interface {
@@ -73,11 +68,11 @@ func (f *FS) FollowHostTask(g *synth.Guest, tasks HostTasks) *Attempts {
 func (f *FS) AwaitHostTasks() { f.awaitTasks() }
 
 // taskOf gives the task that a thread belongs to, or nil. On the node's own mount that may read /proc.
-func (f *FS) taskOf(pid uint32) *task {
+func (f *FS) taskOf(pid uint32) *losses.Task {
 	f.awaitTasks()
 	if tasks := f.hostTasks.Load(); !f.guest && tasks != nil && pid != 0 {
 		if a := (*tasks).HostAttempt(pid); a != nil {
-			return f.losses.find(idOf(a))
+			return f.losses.Find(losses.IDOf(a))
 		}
 	}
 	return f.task.Load()
@@ -89,13 +84,13 @@ func (f *FS) authorOf(pid uint32) file.Author {
 		return t
 	}
 	if tasks := f.hostTasks.Load(); !f.guest && tasks != nil && (*tasks).AnyHostTask() {
-		return hostAuthor(sync.OnceValue(func() *task { return f.taskOf(pid) }))
+		return hostAuthor(sync.OnceValue(func() *losses.Task { return f.taskOf(pid) }))
 	}
 	return nil
 }
 
 // A hostAuthor looks its task up only if the request changes something.
-type hostAuthor func() *task
+type hostAuthor func() *losses.Task
 
 func (h hostAuthor) Lease() (time.Duration, error) { return h().Lease() }
 
@@ -108,7 +103,7 @@ func (h hostAuthor) Defer() (func(lost bool), bool) {
 
 func (h hostAuthor) Restarted() time.Duration {
 	if t := h(); t != nil {
-		return t.restarted
+		return t.Restarted()
 	}
 	return 0
 }

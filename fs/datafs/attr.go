@@ -171,7 +171,7 @@ func (f *FS) setAttr(ctx context.Context, in *fuse.SetAttrIn, set file.SetAttr, 
 		return f.req.Status(ctx, err)
 	}
 	if set.Size != nil && *set.Size == 0 {
-		f.losses.forget(ino)
+		f.losses.Forget(ino)
 	}
 	if n != nil && set.Size != nil {
 		a = n.truncated(ctx, f, made, a)

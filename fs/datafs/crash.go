@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"missingos/fs/datafs/internal/losses"
 	"missingos/fs/datafs/internal/marks"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -27,9 +28,9 @@ const (
 // handleCrash is what a handle has prepared for a crash. It is changed under FS.mu.
 type handleCrash struct {
 	recorded atomic.Uint32
-	tied     atomic.Bool          // it has been locked or fenced
-	tiedMark marks.Slot           // which says so
-	holder   atomic.Pointer[task] // that counts it as fragile
+	tied     atomic.Bool                 // it has been locked or fenced
+	tiedMark marks.Slot                  // which says so
+	holder   atomic.Pointer[losses.Task] // that counts it as fragile
 }
 
 // KeepRecords names the records of the node's own mount, which may be nil. It comes before Attach.
@@ -110,8 +111,8 @@ func (f *FS) recordOpenOf(n *inode) {
 // forget follows the removal of a handle from FS.handles.
 func (h *handle) forget() {
 	h.view.ownRecords().Remove(h.number)
-	h.view.losses.table.Load().Remove(h.tiedMark)
-	_ = h.holder.Load().countFragile(-1) // a mark too many is safe
+	h.view.losses.Unmark(h.tiedMark)
+	_ = h.holder.Load().CountFragile(-1) // a mark too many is safe
 }
 
 // tieForLock comes before a thread gets a lock through h. The shim of a sandbox ends its task by itself.
@@ -133,18 +134,17 @@ func (h *handle) tieForLock(pid uint32) error {
 }
 
 // tieLocked notes that a crash would take a lock or a fence from h, and so from t.
-func (h *handle) tieLocked(t *task) (err error) {
+func (h *handle) tieLocked(t *losses.Task) (err error) {
 	if h.tied.Load() {
 		return nil
 	}
 	if !h.view.guest {
-		mark := marks.Mark{Kind: markTied, Value: uint64(h.inode.ino)}
-		if h.tiedMark, err = h.view.losses.table.Load().Put(h.tiedMark, mark); err != nil {
+		if h.tiedMark, err = h.view.losses.MarkTied(h.tiedMark, h.inode.ino); err != nil {
 			return err
 		}
 	}
-	if err := t.countFragile(1); err != nil {
-		_ = t.countFragile(-1)
+	if err := t.CountFragile(1); err != nil {
+		_ = t.CountFragile(-1)
 		return err
 	}
 	h.holder.Store(t)

@@ -13,6 +13,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"missingos/fs/datafs/internal/dbindex"
+	"missingos/fs/datafs/internal/losses"
 	"missingos/fs/datafs/internal/turns"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -339,8 +340,8 @@ func (h *handle) leaveDatabase(ctx context.Context, l file.Lock) (err error) {
 	}
 	if had := m.stop(); f.member(n.ino) == m {
 		err = m.publish(ctx, h, had) // the kernel has written the pages back for the close
-		if had && h.task != nil && m.dropsCommits(ctx, h.task.id()) {
-			h.task.end(lostCommits)
+		if had && h.task != nil && m.dropsCommits(ctx, h.task.ID()) {
+			h.task.End(losses.LostCommits)
 		}
 	}
 	f.members.Delete(n.ino)
@@ -350,19 +351,18 @@ func (h *handle) leaveDatabase(ctx context.Context, l file.Lock) (err error) {
 
 // dropsCommits tells whether a member that leaves in its turn has commits that the next user will miss. Both engines
 // ignore the errors of close, and LMDB closes its data file first.
-func (m *member) dropsCommits(ctx context.Context, by attemptID) bool {
+func (m *member) dropsCommits(ctx context.Context, by losses.AttemptID) bool {
 	f := m.view
-	if m.state().OnlyReads || f.dirtyBytes.Load() == 0 && f.losses.added.Load() == m.losses {
+	if m.state().OnlyReads || f.dirtyBytes.Load() == 0 && f.losses.Count() == m.losses {
 		return false
 	}
-	untold := func(l *fileLoss) bool { return l.by == by && l.number > m.losses && !l.warned }
 	return slices.ContainsFunc(m.dataFiles(ctx), func(ino file.Ino) bool {
 		if n := f.open(ino); n != nil && n.dirtySince(0) {
 			if err := n.handOver(ctx); err != nil && !(errors.Is(err, dc.NoSpace) && n.dropRefused(ctx, err)) {
 				return true
 			}
 		}
-		return f.losses.has(ino, untold)
+		return f.losses.UnwarnedSince(ino, by, m.losses)
 	})
 }
 
@@ -381,7 +381,7 @@ func (m *member) dataFiles(ctx context.Context) (inos []file.Ino) {
 					inos = append(inos, n.ino)
 				}
 			}
-			return append(inos, f.losses.inodes()...)
+			return append(inos, f.losses.Inodes()...)
 		} else if err == nil {
 			inos = append(inos, a.Ino)
 		}

@@ -29,7 +29,7 @@ type member struct {
 	end  context.CancelFunc
 
 	step   chan struct{} // holds a token while a turn begins or ends, and guards the next two
-	losses uint64        // losses.added when the turn began
+	losses uint64        // losses.Count when the turn began
 	fullAt time.Time     // when keepTurn last locked fullByte
 
 	mu      sync.Mutex
@@ -127,7 +127,7 @@ func (m *member) user() (user *handle) {
 	m.index.mu.Lock()
 	defer m.index.mu.Unlock()
 	for all, h := range m.index.owners {
-		better := user == nil || h.writable && (!user.writable || user.task.ended())
+		better := user == nil || h.writable && (!user.writable || user.task.Ended())
 		if h.view == m.view && better && m.view.cfg.Service.Holds(all) {
 			user = h
 		}

@@ -186,7 +186,7 @@ func (m *member) lockTurn(ctx context.Context) error {
 // takeIndex is step 2. first says that the index was built on this connection.
 func (m *member) takeIndex(ctx context.Context, h *handle, first bool) (err error) {
 	if m.state().Mutexes.Own == 0 { // otherwise its transaction has gone on since the last turn
-		m.losses = m.view.losses.added.Load()
+		m.losses = m.view.losses.Count()
 	}
 	// Find out what the last holder has left, and which holders of mutexes are alive.
 	found := turns.Found{First: first, Writable: h.writable}
@@ -406,11 +406,10 @@ func (m *member) publish(ctx context.Context, h *handle, had bool) error {
 
 // lostWrites tells whether writes of this turn may have been dropped.
 func (m *member) lostWrites(open []*inode) bool {
-	losses := m.view.losses
 	if m.life.Err() != nil { // it leaves, and may have closed some of its files
-		return losses.added.Load() != m.losses
+		return m.view.losses.Count() != m.losses
 	}
 	return slices.ContainsFunc(open, func(n *inode) bool {
-		return losses.has(n.ino, func(l *fileLoss) bool { return l.number > m.losses })
+		return m.view.losses.HasSince(n.ino, m.losses)
 	})
 }

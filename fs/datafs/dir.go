@@ -8,6 +8,7 @@ import (
 
 	"missingos/fs/datafs/internal/kernelcache"
 	"missingos/fs/datafs/internal/listing"
+	"missingos/fs/datafs/internal/losses"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -102,7 +103,7 @@ func (f *FS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntry
 
 // loseListing answers a READDIR in the middle of a listing that an earlier daemon began.
 func (f *FS) loseListing(in *fuse.InHeader) fuse.Status {
-	f.taskOf(in.Pid).end(lostDescriptor) // many programs would take the error for the end of the listing
+	f.taskOf(in.Pid).End(losses.LostDescriptor) // many programs would take the error for the end of the listing
 	if f.guest || !f.takenOver {
 		return fuse.EBADF
 	}

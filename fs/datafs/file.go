@@ -11,6 +11,7 @@ import (
 
 	"missingos/fs/datafs/internal/dbindex"
 	"missingos/fs/datafs/internal/fuseattr"
+	"missingos/fs/datafs/internal/losses"
 	"missingos/fs/datafs/internal/marks"
 	"missingos/fs/datafs/internal/pagecache"
 	"missingos/fs/datafs/internal/request"
@@ -39,12 +40,12 @@ type handle struct {
 	locker   synth.LockingThread
 	openedAt time.Duration // by leaseclock.Now; 0 if an earlier daemon has opened it
 
-	drops       int        // of the inode, as of its open or last fsync; under inode.mu
-	dropped     error      // of an earlier daemon, which no fsync has reported; under inode.mu
-	lossesAdded uint64     // losses.added at its open
-	task        *task      // nil outside tasks; see awaitTasks
-	attempt     attemptID  // of that task
-	mappable    marks.Slot // see losses.markMappable
+	drops       int              // of the inode, as of its open or last fsync; under inode.mu
+	dropped     error            // of an earlier daemon, which no fsync has reported; under inode.mu
+	lossesAdded uint64           // losses.Count at its open
+	task        *losses.Task     // nil outside tasks; see awaitTasks
+	attempt     losses.AttemptID // of that task
+	mappable    marks.Slot       // see losses.MarkMappable
 
 	droppedAt atomic.Pointer[time.Time] // when its open was answered, if that dropped the pages
 
@@ -137,7 +138,7 @@ func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fu
 
 // openAs checks that the caller may open an inode with the bits of access(2) in want, and opens it at the service.
 func (f *FS) openAs(ctx context.Context, in *fuse.InHeader, ino file.Ino, want uint32) (*request.Opener, file.Content, error) {
-	if err := f.losses.checkCopy(ino, in.Pid); err != nil && want == fuse.R_OK {
+	if err := f.losses.CheckCopy(ino, in.Pid); err != nil && want == fuse.R_OK {
 		return nil, file.Content{}, err
 	}
 	by, err := f.req.NewOpener(ctx, in, file.Access{Ino: ino, Want: file.Rights(want)})
@@ -234,12 +235,12 @@ func (h *handle) bypasses() bool {
 func (f *FS) newHandle(number uint64, by *request.Opener, flags uint32, c *file.Content, openedAt time.Duration) *handle {
 	h := &handle{inode: f.acquire(c), number: number, by: by, flags: flags, openedAt: openedAt}
 	h.losses = h.inode.lossesSoFar() // first: it may add a loss
-	h.lossesAdded = f.losses.added.Load()
+	h.lossesAdded = f.losses.Count()
 	writes := flags&unix.O_ACCMODE != unix.O_RDONLY
-	if f.guest || writes || f.losses.has(h.inode.ino, func(*fileLoss) bool { return true }) {
+	if f.guest || writes || f.losses.Has(h.inode.ino) {
 		h.task = f.taskOf(by.Header().Pid)
 	}
-	h.attempt = h.task.id()
+	h.attempt = h.task.ID()
 	f.addHandle(h)
 	return h
 }
@@ -257,7 +258,7 @@ func (f *FS) addHandle(h *handle) {
 	h.openPagesLocked()
 	n.mu.Unlock()
 	if mappable {
-		h.mappable = f.losses.markMappable(n.ino, h.attempt)
+		h.mappable = f.losses.MarkMappable(n.ino, h.attempt)
 	}
 	f.mu.Lock()
 	f.handles[h.number] = h
@@ -338,7 +339,7 @@ func (f *FS) reopen(ctx context.Context, in *fuse.CreateIn, a file.Attr, out *fu
 		f.Release(nil, &fuse.ReleaseIn{InHeader: in.InHeader, Fh: out.Fh})
 		return a, err
 	}
-	f.losses.forget(a.Ino)
+	f.losses.Forget(a.Ino)
 	return a, nil
 }
 
@@ -406,7 +407,7 @@ func (f *FS) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 		return
 	}
 	h.forget()
-	defer f.losses.unmarkMappable(h.mappable)
+	defer f.losses.UnmarkMappable(h.mappable)
 	n := h.inode
 	ctx, stop := f.req.Finishing(h.by, &in.InHeader)
 	defer stop()
@@ -432,7 +433,7 @@ func (f *FS) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	nameless := n.nameless
 	n.mu.Unlock()
 	if last && nameless {
-		f.losses.forget(n.ino)
+		f.losses.Forget(n.ino)
 		f.report(ctx)
 	}
 }

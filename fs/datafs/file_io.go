@@ -45,7 +45,7 @@ func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.Rea
 	if _, err := h.guard(ctx); err != nil {
 		return nil, f.req.Status(ctx, err)
 	}
-	if err := h.checkRead(); err != nil {
+	if err := h.task.CheckRead(h.inode.ino); err != nil {
 		return nil, f.req.Status(ctx, err)
 	}
 	read := h.fillPages
@@ -81,13 +81,13 @@ func (f *FS) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint3
 		return written, st
 	}
 	// These stores were acknowledged long ago, and the kernel sends them only once.
-	ino, by := file.Ino(in.NodeId), f.task.Load().id()
-	slot, _ := f.losses.table.Load().Put(0, by.mark(markDirty, uint64(ino)))
-	defer f.losses.table.Load().Remove(slot)
+	ino, by := file.Ino(in.NodeId), f.task.Load()
+	slot, _ := f.losses.MarkDirty(by, ino)
+	defer f.losses.Unmark(slot)
 	n, st := f.write(cancel, in, data)
 	if int(n) < len(data) {
 		if h := f.handle(in.Fh); h == nil || !h.clashed.Load() { // or the fsync of the file's first user would fail too
-			f.losePages(ino, by)
+			f.losePages(ino, by.ID())
 		}
 		f.refusedPages(ino)
 	}

@@ -15,6 +15,8 @@ import (
 	"missingos/fs/datafs/internal/control"
 	"missingos/fs/datafs/internal/holders"
 	"missingos/fs/datafs/internal/kernelcache"
+	"missingos/fs/datafs/internal/listing"
+	"missingos/fs/datafs/internal/losses"
 	"missingos/fs/datafs/internal/permit"
 	"missingos/fs/datafs/internal/quota"
 	"missingos/fs/datafs/internal/request"
@@ -93,7 +95,7 @@ type FS struct {
 
 	// Set before the first request.
 	attached, takenOver bool // the latter if an earlier daemon has served the connection
-	stale               map[file.Ino]staleFile
+	stale               map[file.Ino]losses.StaleFile
 	unknownReaders      bool // a cached handle may be open that is known only from its next request on
 
 	binding atomic.Pointer[chan struct{}] // see awaitTasks
@@ -117,7 +119,7 @@ type shared struct {
 	reclaiming atomic.Bool   // see keepClaims
 	firstOpen  chan struct{} // wakes tendClaims
 	deferred   deferredFiles
-	losses     *losses
+	losses     *losses.Losses
 	hostTasks  atomic.Pointer[HostTasks]
 	twinStore  twins.Store
 	own        *FS // the node's own mount
@@ -125,7 +127,7 @@ type shared struct {
 	indexNames indexNames
 	kernels    kernelcache.Set
 	started    time.Time
-	misses     missedNames
+	misses     listing.Missed
 	trash      *trash.Trashes
 	volumes    *holders.Holders
 	quotas     *quota.Accounts
@@ -187,7 +189,7 @@ func New(cfg Config) *FS {
 		Writeback: s.writeback, Cache: cfg.Cache, Path: cfg.Path, OwnLocks: turnByte,
 	})
 	f := s.view(cfg.Door, false)
-	f.firstOpen, f.losses = make(chan struct{}, 1), newLosses(cfg.Log)
+	f.firstOpen, f.losses = make(chan struct{}, 1), losses.New(cfg.Log)
 	f.life, f.first, f.tasksAdopted = ctx, f.last, make(chan struct{})
 	f.twinStore.Dir = cfg.SpillDir
 	f.own, f.started = f, time.Now()
@@ -222,7 +224,7 @@ func (f *FS) Close(ctx context.Context) error {
 	f.kernels.Remove(f.kernel)
 	defer f.async.Close()
 	if !f.restarting.Load() { // otherwise a file can still be mapped and changed
-		f.losses.dismissUnmapped()
+		f.losses.DismissUnmapped(scanMappings)
 	}
 	return f.flushAll(dc.WithPrincipal(ctx, dc.System(f.cfg.Node)), 0)
 }
@@ -263,7 +265,7 @@ func (f *FS) reportOpens(ctx context.Context) {
 		case <-tick.C:
 			f.recordOpen()
 			f.report(ctx)
-			f.losses.sweep(ctx, f.cfg.Service)
+			f.losses.Sweep(ctx, f.cfg.Service)
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"missingos/fs/datafs/internal/daemonfs"
 	"missingos/fs/datafs/internal/kernelcache"
+	"missingos/fs/datafs/internal/losses"
 	"missingos/fs/datafs/internal/request"
 	"missingos/fs/datafs/internal/snapshots"
 	"missingos/fs/synth"
@@ -59,8 +60,7 @@ func (f *FS) earlierFlags(fh uint64) (flags uint32, safe bool) {
 	if fh&syncBit != 0 {
 		flags |= unix.O_DSYNC
 	}
-	t := f.task.Load()
-	return flags, fh&flagsBit != 0 && (!f.guest || t != nil && t.survivor)
+	return flags, fh&flagsBit != 0 && (!f.guest || f.task.Load().Survived())
 }
 
 // Guest serves the same files to another FUSE connection, a task's (docs/design/jobs.md#shims). That has a kernel cache
@@ -134,7 +134,7 @@ func (f *FS) leave() map[uint64]uint32 {
 		}
 		f.Release(nil, &fuse.ReleaseIn{Fh: fh})
 	}
-	f.task.Load().park(safe)
+	f.task.Load().Park(safe)
 	for _, ino := range f.volumeFiles {
 		f.cfg.Service.Closed(ino)
 	}
@@ -156,7 +156,7 @@ func (f *FS) opened(in *fuse.InHeader, node, fh uint64) (*handle, fuse.Status) {
 		}
 	}
 	if st == fuse.Status(unix.ESTALE) {
-		f.taskOf(in.Pid).end(lostDescriptor)
+		f.taskOf(in.Pid).End(losses.LostDescriptor)
 	}
 	return h, st
 }
@@ -181,11 +181,11 @@ func (f *FS) closing(in *fuse.InHeader, node, fh uint64) (*handle, fuse.Status) 
 
 func (f *FS) revive(ctx context.Context, in *fuse.InHeader, ino file.Ino, fh uint64) (*handle, error) {
 	if f.isStale(ino, fh) {
-		return nil, f.stale[ino].refusal(ino)
+		return nil, f.stale[ino].Refusal(ino)
 	}
 	flags, safe := f.earlierFlags(fh)
 	if !safe {
-		f.task.Load().end(lostUnknown)
+		f.task.Load().End(losses.LostUnknown)
 		return nil, dc.Errorf(dc.Stale, "write", ino.String(),
 			"the node's daemon ended while the file was open, and unpublished writes may be lost; open it again")
 	}

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/datafs/internal/blocks"
+	"missingos/fs/datafs/internal/losses"
 	"missingos/fs/datafs/internal/pagecache"
 	"missingos/fs/datafs/internal/quota"
 	"missingos/fs/datafs/internal/request"
@@ -60,7 +61,7 @@ type inode struct {
 	last          file.Attr     // of the highest version heard of
 	content       *file.Content // nil: unknown. Never changed, only replaced
 	pageEnd       int64         // where the extents end that were heard of last; 0 if one page has all
-	writes        writes.File[*task, *request.Opener]
+	writes        writes.File[*losses.Task, *request.Opener]
 	sending       int // early blocks under way
 	unsynced      unsyncedBlocks
 	copies        copyChecks
@@ -104,7 +105,7 @@ func (f *FS) release(n *inode) (last bool) {
 		return false
 	}
 	n.forgetPagesRecord()
-	f.losses.pages.closed(f.losses.table.Load(), n.ino)
+	f.losses.Closed(n.ino)
 	n.quota.Close()
 	if n.dirtySince(0) {
 		n.turn <- struct{}{} // whoever has it is done within dc.OpTimeout

@@ -6,6 +6,7 @@ import (
 	"os"
 	"time"
 
+	"missingos/fs/datafs/internal/losses"
 	"missingos/fs/datafs/internal/request"
 	"missingos/fs/datafs/internal/writes"
 	"missingos/srv/dc"
@@ -37,7 +38,7 @@ func (n *inode) writeFrom(
 	ctx context.Context, who dc.Principal, h *handle, at placement, prepare func() ([]byte, error),
 ) error {
 	fence, waited := h.condition(), false
-	w := writes.Write[*task, *request.Opener]{
+	w := writes.Write[*losses.Task, *request.Opener]{
 		Author: writes.Author[*request.Opener]{Who: who, Open: h.by, Fence: fence},
 		Task:   h.task, Silent: h.view == nil, Epoch: h.losses, Off: at.off, Append: at.appending,
 	}
@@ -104,7 +105,7 @@ func (n *inode) makeRoom(ctx context.Context, waited *bool) error {
 }
 
 // takeLocked offers a write to the buffer, and does what follows from its being taken.
-func (n *inode) takeLocked(h *handle, at *placement, w *writes.Write[*task, *request.Opener]) writes.Verdict {
+func (n *inode) takeLocked(h *handle, at *placement, w *writes.Write[*losses.Task, *request.Opener]) writes.Verdict {
 	w.At, w.Apart = time.Now(), !n.joinsLocked(w.Who, h)
 	before, _ := n.writes.DirtyBlocks()
 	verdict, effects := n.writes.Take(&at.attempt, w, n.bufferClaim(), n.content)

@@ -19,7 +19,7 @@ func (f *FS) Attach(settings *fuse.InitIn, notify kernelcache.Notifier, inherite
 	f.skipsFlush.Store(settings.Minor >= noFlushMinor)
 	if f.attached, f.takenOver = true, inherited; !f.guest && !inherited {
 		f.records.Clear()
-		f.losses.loseMount()
+		f.losses.LoseMount()
 	}
 	f.unknownReaders = f.unknownReaders || f.guest && crashed
 	f.kernels.Add(f.kernel)

@@ -8,6 +8,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/losses"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/leaseclock"
@@ -232,8 +233,8 @@ func (n *inode) unlockOwner(ctx context.Context, all file.Lock) error {
 func (h *handle) guard(ctx context.Context) (context.Context, error) {
 	ctx, err := h.checkLocks(ctx)
 	if err != nil {
-		h.task.end(lostLocks)
-		h.holder.Load().end(lostLocks)
+		h.task.End(losses.LostLocks)
+		h.holder.Load().End(losses.LostLocks)
 	}
 	return ctx, err
 }
@@ -268,7 +269,7 @@ func (n *inode) guardLocked(ctx context.Context) context.Context {
 func (n *inode) lossesSoFar() int {
 	n.mu.Lock()
 	n.guardLocked(context.Background())
-	losses, forfeit := n.writes.Epoch(), n.writes.Forfeited()
+	epoch, forfeit := n.writes.Epoch(), n.writes.Forfeited()
 	n.mu.Unlock()
 	if forfeit {
 		n.turn <- struct{}{} // whoever has it is done within dc.OpTimeout
@@ -279,5 +280,5 @@ func (n *inode) lossesSoFar() int {
 			n.dropLocked(errForfeit)
 		}
 	}
-	return losses
+	return epoch
 }

@@ -56,19 +56,10 @@ func (f *FS) holderEnding(held file.Lock, waited time.Duration) bool {
 		return false
 	case h.view.handle(h.number) != h: // its release is publishing its writes
 		return true
-	case cmp.Or(h.holder.Load(), h.view.task.Load()).ended():
+	case cmp.Or(h.holder.Load(), h.view.task.Load()).Ended():
 		return true
 	}
 	return waited < releaseDelay && leaseclock.Now()-time.Duration(h.closed.Load()) < releaseDelay
-}
-
-// ended tells that the task is dead or being killed. Its shim kills it at its deadline, even if the daemon is paused.
-func (t *task) ended() bool {
-	if t == nil {
-		return false
-	}
-	deadline := time.Duration(t.deadline.Load())
-	return t.over.Load() || deadline != 0 && deadline <= leaseclock.Now() && !t.outlivesLease.Load()
 }
 
 // setOwner notes through which handle an owner has locked; nil forgets the owner. The caller has n.locking.

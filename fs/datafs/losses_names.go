@@ -3,7 +3,6 @@ package datafs
 import (
 	"context"
 	"errors"
-	"maps"
 	"slices"
 
 	"missingos/srv/dc"
@@ -16,7 +15,7 @@ import (
 // publishForRename publishes what was written to the file of a name. It fails if that file has lost writes, or one
 // below that directory has.
 func (f *FS) publishForRename(ctx context.Context, dir file.Ino, name string) error {
-	if f.dirtyBytes.Load() == 0 && f.losses.fileCount.Load() == 0 { // a loss is recorded before its buffer is emptied
+	if f.dirtyBytes.Load() == 0 && !f.losses.Any() { // a loss is recorded before its buffer is emptied
 		return nil
 	}
 	a, err := f.cfg.Service.Lookup(ctx, dir, name)
@@ -40,11 +39,11 @@ func (f *FS) publishForName(ctx context.Context, op, name string, ino file.Ino) 
 }
 
 func (f *FS) checkLosses(ctx context.Context, op, name string, ino file.Ino) error {
-	if !f.losses.has(ino, func(*fileLoss) bool { return true }) {
+	if !f.losses.Has(ino) {
 		return nil
 	}
 	who, _ := dc.PrincipalOf(ctx)
-	cause := f.losses.refuseName(ino, f.taskOf(who.PID).id(), f.fence, who.PID)
+	cause := f.losses.RefuseName(ino, f.taskOf(who.PID).ID(), f.fence, who.PID)
 	if cause == nil {
 		return nil
 	}
@@ -55,7 +54,7 @@ func (f *FS) checkLosses(ctx context.Context, op, name string, ino file.Ino) err
 // checkLossesBelow climbs from each file that has lost writes, since there are usually far fewer than a tree has names.
 func (f *FS) checkLossesBelow(ctx context.Context, dir file.Ino, name string) error {
 	parents := f.node.NewAncestry()
-	for _, ino := range f.losses.inodes() {
+	for _, ino := range f.losses.Inodes() {
 		path, err := parents.Path(ctx, ino)
 		if err == nil && slices.Contains(path, dir) {
 			err = f.checkLosses(ctx, "rename", name, ino)
@@ -65,34 +64,4 @@ func (f *FS) checkLossesBelow(ctx context.Context, dir file.Ino, name string) er
 		}
 	}
 	return nil
-}
-
-// checkCopy refuses to let a thread read a file that it could not rename or link. Python's shutil.move and others
-// answer any error of those calls by copying the file over the target.
-func (l *losses) checkCopy(ino file.Ino, thread uint32) error {
-	if thread == 0 || !l.has(ino, func(loss *fileLoss) bool { return loss.refusedThread == thread }) {
-		return nil
-	}
-	return dc.Errorf(dc.Internal, "open", ino.String(), "the file has lost writes and could not be renamed or linked, "+
-		"so the same thread may not copy it either; write it again, or run sync on it to accept the loss")
-}
-
-// refuseName returns the cause of a loss that the caller has not been told of, or nil. It does not count as a report.
-func (l *losses) refuseName(ino file.Ino, caller attemptID, fence dc.Fence, thread uint32) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, loss := range l.files[ino] {
-		deposed := !loss.fence.IsZero() && !fence.IsZero() && fence != loss.fence
-		if !deposed && !l.toldByRestartLocked(loss, caller) && (loss.by == caller || !loss.reported) {
-			loss.refusedThread = thread
-			return loss.cause
-		}
-	}
-	return nil
-}
-
-func (l *losses) inodes() []file.Ino {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return slices.Collect(maps.Keys(l.files))
 }

@@ -5,6 +5,7 @@ import (
 	"os"
 	"slices"
 
+	"missingos/fs/datafs/internal/losses"
 	"missingos/fs/datafs/internal/twins"
 	"missingos/fs/datafs/internal/writes"
 	"missingos/srv/dc"
@@ -63,7 +64,7 @@ func (h *handle) mergePages(ctx context.Context, off int64, data []byte) (_ []by
 		return data, nil, nil
 	}
 	task := p.Key.task.Load()
-	paged, doubted := task.inheritedVersion(n.ino)
+	paged, doubted := task.InheritedVersion(n.ino)
 	if p.Twins.Empty() && !doubted && off+int64(len(data)) <= n.shownSize() { // a truncation may have come first
 		return data, nil, nil
 	}
@@ -142,4 +143,18 @@ func (n *inode) readSoon(ctx context.Context, off int64, dst []byte) error {
 	defer cancel()
 	_, err := n.read(ctx, off, dst)
 	return err
+}
+
+// checkTaskPages finds out what the pages of t may lack, given its inheritedVersion. The file has just been refreshed.
+func (n *inode) checkTaskPages(ctx context.Context, t *losses.Task, paged uint32) (_ *twins.Doubt, err error) {
+	n.mu.Lock()
+	version := n.last.Version
+	others := slices.ContainsFunc(n.writes.Writers(), func(w writer) bool { return w.Task != t })
+	n.mu.Unlock()
+	behind := uint64(uint32(version) - paged)
+	pages := &twins.Doubt{Known: !others && behind == 0}
+	if log := n.fs.writeLog; log != nil && !others && behind > 0 && behind <= version {
+		pages.Changed, pages.Known, err = log.Written(ctx, n.ino, version-behind, version)
+	}
+	return pages, err
 }

@@ -30,7 +30,7 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 	}
 	who, _ := dc.PrincipalOf(ctx)
 	if !f.rights.Restricted(who) { // the listing could be refused, and that audited
-		f.listAhead(ctx, file.Ino(h.NodeId), name)
+		f.misses.ListAhead(ctx, f.node, file.Ino(h.NodeId), name)
 	}
 	a, err := f.cfg.Service.Lookup(ctx, file.Ino(h.NodeId), name)
 	if name == file.JobsDir && file.Ino(h.NodeId) == file.Root && errors.Is(err, dc.NotFound) { // so nobody can make it
@@ -198,7 +198,7 @@ func (f *FS) lostName(gone file.Ino) {
 		n.mu.Unlock()
 		f.recordOpenOf(n)
 	} else {
-		f.losses.forget(gone)
+		f.losses.Forget(gone)
 	}
 }
 

@@ -35,7 +35,7 @@ func (h *handle) openPagesLocked() {
 	if use.Reads && !n.paging.Load() { // a worker asks for the size in a reader's name
 		n.pagedBy.Store(h.by)
 	}
-	_, marked := f.task.Load().inheritedVersion(n.ino)
+	_, marked := f.task.Load().InheritedVersion(n.ino)
 	if marked || h.isInherited() && (use.Cached || use.Maps && !f.guest) {
 		n.inheritPagesLocked(h.pages, 0)
 	}
@@ -66,7 +66,7 @@ func (h *handle) usesPages(ctx context.Context) {
 	h.record(recordedPages)
 	n.claimPages(ctx, h.by)
 	if f.guest {
-		if err := h.task.readsPages(n.ino, n.attr().Version); err != nil {
+		if err := h.task.ReadsPages(n.ino, n.attr().Version); err != nil {
 			f.cfg.Log.Warn("cannot record that a task has pages of a file", "inode", uint64(n.ino), "err", err)
 		}
 	}
@@ -213,7 +213,7 @@ func (n *inode) beforeTruncate(ctx context.Context, view *FS) {
 
 // truncated follows that change, which made a, and gives the attributes for its answer from the latest ones.
 func (n *inode) truncated(ctx context.Context, view *FS, a, latest file.Attr) file.Attr {
-	view.task.Load().madeVersion(n.ino, a.Version)
+	view.task.Load().MadeVersion(n.ino, a.Version)
 	p, now := n.pages.Conn(view), view.saw(latest)
 	if p != nil {
 		p.Twins.Zeroed(a.Size, file.MaxFileBytes)

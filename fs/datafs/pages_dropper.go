@@ -239,7 +239,7 @@ func (f *FS) dropPagesOf(ctx context.Context, ino file.Ino, wake ...int) error {
 		return nil
 	}
 	if err == nil && wake == nil {
-		f.task.Load().droppedPages(ino)
+		f.task.Load().DroppedPages(ino)
 	}
 	return dropError(ino, err)
 }

@@ -257,7 +257,7 @@ func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 	n.unsynced.trackOwn(n.last.Revision(), attr.Revision())
 	n.advancePagesLocked(attr.Version-1, attr.Version)
 	if writers := n.writes.Writers(); len(writers) == 1 {
-		writers[0].Task.madeVersion(n.ino, attr.Version)
+		writers[0].Task.MadeVersion(n.ino, attr.Version)
 	}
 	if attr.Version >= n.last.Version {
 		n.setLastLocked(attr)

@@ -12,6 +12,7 @@ import (
 
 	"missingos/fs/datafs/internal/dbindex"
 	"missingos/fs/datafs/internal/listing"
+	"missingos/fs/datafs/internal/losses"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
@@ -69,7 +70,7 @@ func (f *FS) Resume(state json.RawMessage, done func()) {
 			f.done.Go(func() { f.failWaiters(f.staleMappers.has) })
 		}
 	}
-	if inos := f.task.Load().inheritedFiles(); !planned && len(inos) > 0 {
+	if inos := f.task.Load().InheritedFiles(); !planned && len(inos) > 0 {
 		f.done.Go(func() { f.dropInheritedPages(inos) })
 	}
 	if len(handles)+len(f.stale) == 0 {
@@ -96,7 +97,7 @@ func (f *FS) resumeFiles(service Resumer, saved *savedState) (handles []resumedH
 	for _, s := range saved.Handles {
 		for _, all := range s.Owners {
 			if !f.isStale(s.Ino, s.Number) && !service.ResumeLocks(all) {
-				f.makeStale(s.Ino, staleFile{f.first, staleLate})
+				f.makeStale(s.Ino, losses.StaleFile{Below: f.first, Cause: losses.StaleLate})
 			}
 		}
 	}
@@ -111,8 +112,8 @@ func (f *FS) resumeFiles(service Resumer, saved *savedState) (handles []resumedH
 				f.staleMappers.add(s.Ino, s.Number)
 			}
 			if f.ownRecords().Remove(s.Number); len(s.Owners) > 0 {
-				f.losses.end(s.Task.id(), lostLocks)
-				f.losses.end(s.Holder.id(), lostLocks)
+				f.losses.End(s.Task.ID(), losses.LostLocks)
+				f.losses.End(s.Holder.ID(), losses.LostLocks)
 			}
 			continue
 		}
@@ -157,9 +158,9 @@ func (n *inode) resume(s savedFile) {
 func (f *FS) resumeHandle(n *inode, s savedHandle) *handle {
 	h := &handle{
 		inode: n, number: s.Number, by: f.req.ResumeOpener(s.By), flags: s.Flags, lossesAdded: s.Losses,
-		losses: n.lossesSoFar(), task: f.task.Load(), attempt: s.Task.id(),
+		losses: n.lossesSoFar(), task: f.task.Load(), attempt: s.Task.ID(),
 	}
-	if fence := s.Fence.fence(); !fence.IsZero() {
+	if fence := s.Fence.Fence(); !fence.IsZero() {
 		h.fence.Store(&fence)
 	}
 	if h.locker.Store(s.Locker); s.Dropped != "" {
@@ -227,7 +228,7 @@ func (f *FS) loadAll(handles []resumedHandle) {
 		})
 	}
 	for ino, stale := range f.stale {
-		if !f.guest && stale.Below == f.first && stale.Cause != staleWriteback {
+		if !f.guest && stale.Below == f.first && stale.Cause != losses.StaleWriteback {
 			persist(func() error {
 				err := f.dropPagesOf(ctx, ino)
 				if errors.Is(err, unix.ESTALE) || errors.Is(err, unix.ENOENT) { // the file is gone

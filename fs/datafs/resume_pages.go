@@ -38,7 +38,7 @@ func (n *inode) recordPagesLocked() {
 		switch version := p.Version(); {
 		case !p.Mappable():
 		case p.Key.guest && version != 0:
-			p.Key.task.Load().pagesHave(n.ino, version)
+			p.Key.task.Load().PagesHave(n.ino, version)
 		case p.Key.ownRecords() != nil && n.recorded != version+1:
 			putRecord(n.fs.records, pagesRecord(n.ino), savedState{Files: []savedFile{{Ino: n.ino, Paged: version}}})
 			n.recorded = version + 1

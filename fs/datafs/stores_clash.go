@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/losses"
 	"missingos/fs/internal/caller"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
@@ -62,7 +63,7 @@ func (f *FS) failMappers(n *inode) {
 		if h.inode != n || !h.pageUse().Maps || h.clashed.Swap(true) {
 			continue
 		}
-		h.task.end(lostStores)
+		h.task.End(losses.LostStores)
 		if h.task == nil && !f.guest && h.stored.Load() {
 			h.signalOpener()
 		}

@@ -5,11 +5,11 @@ import (
 	"encoding/json"
 	"maps"
 	"slices"
-	"strings"
 
 	"golang.org/x/sync/errgroup"
 
 	"missingos/fs/datafs/internal/listing"
+	"missingos/fs/datafs/internal/losses"
 	"missingos/fs/datafs/internal/request"
 	"missingos/fs/datafs/internal/snapshots"
 	"missingos/fs/datafs/internal/twins"
@@ -20,14 +20,14 @@ import (
 
 // savedState is what a connection leaves to the next daemon. A record for a crash is a part of one.
 type savedState struct {
-	Files     []savedFile            `json:",omitempty"`
-	Handles   []savedHandle          `json:",omitempty"`
-	Dirs      []listing.SavedDir     `json:",omitempty"`
-	AllDirs   bool                   `json:",omitempty"` // the kernel has no others open
-	Snapshots snapshots.Saved        `json:",omitzero"`
-	Stale     map[file.Ino]staleFile `json:",omitempty"`
-	Flags     map[uint64]uint32      `json:",omitempty"` // see FS.inherited
-	Committed bool                   `json:",omitempty"` // write-back has lost nothing that the handles do not know of
+	Files     []savedFile                   `json:",omitempty"`
+	Handles   []savedHandle                 `json:",omitempty"`
+	Dirs      []listing.SavedDir            `json:",omitempty"`
+	AllDirs   bool                          `json:",omitempty"` // the kernel has no others open
+	Snapshots snapshots.Saved               `json:",omitzero"`
+	Stale     map[file.Ino]losses.StaleFile `json:",omitempty"`
+	Flags     map[uint64]uint32             `json:",omitempty"` // see FS.inherited
+	Committed bool                          `json:",omitempty"` // write-back has lost nothing that the handles do not know of
 
 	Members map[file.Ino]savedMember `json:",omitempty"`
 }
@@ -51,50 +51,20 @@ type savedHandle struct {
 	Ino    file.Ino
 	Flags  uint32
 	By     request.SavedOpener
-	Task   savedAttempt `json:",omitzero"`
-	Paging bool         `json:",omitempty"` // see inodeClaims.paging
+	Task   losses.SavedAttempt `json:",omitzero"`
+	Paging bool                `json:",omitempty"` // see inodeClaims.paging
 
 	// A record has none of the following.
-	Tied    bool         `json:",omitempty"`
-	Holder  savedAttempt `json:",omitzero"`
-	Fence   savedFence   `json:",omitzero"`
-	Locked  bool         `json:",omitempty"`
-	Locker  uint32       `json:",omitempty"`
-	Owners  []file.Lock  `json:",omitempty"` // that hold locks through it, as of inode.allOf
-	Losses  uint64       `json:",omitempty"` // see handle.lossesAdded
-	Dropped string       `json:",omitempty"` // for its next fsync
-	Refused string       `json:",omitempty"` // see writes.File.Lost
-	Kind    dc.Kind      `json:",omitempty"` // of that error
-}
-
-type savedAttempt struct {
-	Job          uint64
-	Task, Number uint32
-}
-
-func (id attemptID) save() savedAttempt { return savedAttempt{id.job, id.index, id.number} }
-
-func (s savedAttempt) id() attemptID { return attemptID{taskID{s.Job, s.Task}, s.Number} }
-
-type savedFence struct {
-	Lock  []byte
-	Token uint64
-}
-
-func saveFence(f dc.Fence) savedFence {
-	if f.IsZero() {
-		return savedFence{}
-	}
-	return savedFence{[]byte(f.Lock), f.Token}
-}
-
-func (s savedFence) fence() dc.Fence { return dc.Fence{Lock: string(s.Lock), Token: s.Token} }
-
-func textOf(err error) string {
-	if err == nil {
-		return ""
-	}
-	return strings.ToValidUTF8(err.Error(), "?")
+	Tied    bool                `json:",omitempty"`
+	Holder  losses.SavedAttempt `json:",omitzero"`
+	Fence   losses.SavedFence   `json:",omitzero"`
+	Locked  bool                `json:",omitempty"`
+	Locker  uint32              `json:",omitempty"`
+	Owners  []file.Lock         `json:",omitempty"` // that hold locks through it, as of inode.allOf
+	Losses  uint64              `json:",omitempty"` // see handle.lossesAdded
+	Dropped string              `json:",omitempty"` // for its next fsync
+	Refused string              `json:",omitempty"` // see writes.File.Lost
+	Kind    dc.Kind             `json:",omitempty"` // of that error
 }
 
 // PrepareRestart comes first in a planned restart, while the mount is served. It has the mapped files written back and
@@ -147,7 +117,7 @@ func (f *FS) Suspend(ctx context.Context) (json.RawMessage, error) {
 	}
 	saved := savedState{
 		Committed: len(files) == 0 || f.publishOpen(ctx, files), AllDirs: f.kernel.KnowsHandles(),
-		Snapshots: f.snapshots.Save(), Stale: map[file.Ino]staleFile{}, Flags: f.inherited, Members: members,
+		Snapshots: f.snapshots.Save(), Stale: map[file.Ino]losses.StaleFile{}, Flags: f.inherited, Members: members,
 	}
 	maps.Copy(saved.Stale, f.stale)
 	room := maxSavedTwins
@@ -158,7 +128,7 @@ func (f *FS) Suspend(ctx context.Context) (json.RawMessage, error) {
 			saved.Handles = append(saved.Handles, s)
 			// After its locks were listed, so that a loss between the two is not missed.
 			if _, err := h.checkLocks(ctx); err != nil {
-				saved.Stale[n.ino] = staleFile{max(saved.Stale[n.ino].Below, sequenceOf(s.Number)+1), staleLocks}
+				saved.Stale[n.ino] = losses.StaleFile{Below: max(saved.Stale[n.ino].Below, sequenceOf(s.Number)+1), Cause: losses.StaleLocks}
 			}
 		}
 	}
@@ -201,15 +171,15 @@ func (n *inode) save(p *connPages, room *int) savedFile {
 
 // describe gives what does not change while the handle is open.
 func (h *handle) describe() savedHandle {
-	return savedHandle{Number: h.number, Ino: h.inode.ino, Flags: h.flags, By: h.by.Describe(), Task: h.attempt.save()}
+	return savedHandle{Number: h.number, Ino: h.inode.ino, Flags: h.flags, By: h.by.Describe(), Task: h.attempt.Save()}
 }
 
 func (h *handle) save() savedHandle {
 	n, s := h.inode, h.describe()
-	s.Paging, s.Tied, s.Holder = n.paging.Load(), h.tied.Load(), h.holder.Load().id().save()
+	s.Paging, s.Tied, s.Holder = n.paging.Load(), h.tied.Load(), h.holder.Load().ID().Save()
 	s.Locked, s.Locker, s.Losses = n.locked.Load(), h.locker.Load(), h.lossesAdded
 	if fence := h.fence.Load(); fence != nil {
-		s.Fence = saveFence(*fence)
+		s.Fence = losses.SaveFence(*fence)
 	}
 	n.locking <- struct{}{}
 	for all, through := range n.owners {
@@ -220,12 +190,12 @@ func (h *handle) save() savedHandle {
 	<-n.locking
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	s.Dropped = textOf(h.dropped)
+	s.Dropped = losses.TextOf(h.dropped)
 	if drops, last := n.writes.Drops(); h.drops != drops {
-		s.Dropped = textOf(last)
+		s.Dropped = losses.TextOf(last)
 	}
 	if err := n.writes.Lost(h.condition()); err != nil && h.writable {
-		s.Refused, s.Kind = textOf(err), dc.KindOf(err)
+		s.Refused, s.Kind = losses.TextOf(err), dc.KindOf(err)
 	}
 	return s
 }

@@ -8,19 +8,20 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"missingos/fs/datafs/internal/losses"
 	"missingos/fs/datafs/internal/writes"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
 // A writer is a task, or the node's own mount, that has buffered writes to a file.
-type writer = writes.Writer[*task]
+type writer = writes.Writer[*losses.Task]
 
 // markLocked comes before a write of t is acknowledged.
-func (n *inode) markLocked(t *task) {
+func (n *inode) markLocked(t *losses.Task) {
 	if w := n.writes.Writer(t); w != nil && !w.Marked {
 		var err error
-		w.Mark, err = n.fs.losses.table.Load().Put(0, t.id().mark(markDirty, uint64(n.ino)))
+		w.Mark, err = n.fs.losses.MarkDirty(t, n.ino)
 		w.Marked = err == nil
 	}
 }
@@ -33,13 +34,13 @@ func (n *inode) unmarked() bool {
 }
 
 // applyLocked follows an event of the buffer.
-func (n *inode) applyLocked(e writes.Effects[*task]) {
+func (n *inode) applyLocked(e writes.Effects[*losses.Task]) {
 	if e.Dropped != nil {
 		n.noteDropLocked(e.Lost, e.Dropped)
 		n.changedAroundPagesLocked()
 	}
 	for _, w := range e.Released {
-		n.fs.losses.table.Load().Remove(w.Mark)
+		n.fs.losses.Unmark(w.Mark)
 	}
 	n.fs.dirtyBytes.Add(e.Growth)
 	if now := n.writes.Bytes(); e.Growth != 0 && (now == 0 || now == e.Growth) {
@@ -52,7 +53,7 @@ func (n *inode) dropLocked(cause error) { n.applyLocked(n.writes.Drop(cause)) }
 
 // authorLocked gives the tasks among the writers, or nil.
 func (n *inode) authorLocked() file.Author {
-	var all tasks
+	var all losses.Tasks
 	for _, w := range n.writes.Writers() {
 		if w.Task != nil {
 			all = append(all, w.Task)
@@ -68,15 +69,15 @@ func (n *inode) authorLocked() file.Author {
 func (n *inode) noteDropLocked(lost []writer, cause error) {
 	kind := dc.KindOf(cause)
 	expected := kind == dc.Stale || kind == dc.Denied // its writers know that they must read the file again
-	if slices.ContainsFunc(lost, func(w writer) bool { return w.Task != nil && w.Task.replaced.Load() }) {
+	if slices.ContainsFunc(lost, func(w writer) bool { return w.Task.Replaced() }) {
 		expected = false
 	}
 	for _, w := range lost {
-		loss := fileLoss{by: w.Task.id(), cause: cause, warned: w.Warned, unnoticed: !expected && !w.Warned}
+		loss := losses.Drop{By: w.Task.ID(), Cause: cause, Warned: w.Warned, Unnoticed: !expected && !w.Warned}
 		if kind == dc.Stale {
-			loss.fence = n.writes.Author().Fence
+			loss.Fence = n.writes.Author().Fence
 		}
-		n.fs.losses.add(n.ino, loss)
+		n.fs.losses.Add(n.ino, loss)
 	}
 }
 
@@ -101,14 +102,14 @@ func (n *inode) dropRefused(ctx context.Context, cause error) bool {
 }
 
 // losePages notes that stores to a mapping could not be written back. The kernel takes their pages to be clean.
-func (f *FS) losePages(ino file.Ino, by attemptID) {
-	loss := fileLoss{by: by, cause: errors.New("a mapped page was not written back")}
+func (f *FS) losePages(ino file.Ino, by losses.AttemptID) {
+	loss := losses.Drop{By: by, Cause: errors.New("a mapped page was not written back")}
 	if n := f.open(ino); n != nil {
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		n.writes.CountDrop(loss.cause)
+		n.writes.CountDrop(loss.Cause)
 	}
-	f.losses.add(ino, loss)
+	f.losses.Add(ino, loss)
 }
 
 // fsync makes the file durable. It fails if writes to the file were dropped on this node since the handle's open or
@@ -116,10 +117,7 @@ func (f *FS) losePages(ino file.Ino, by attemptID) {
 // take those to concern one call.
 func (h *handle) fsync(ctx context.Context, cancel <-chan struct{}, in *fuse.InHeader) error {
 	n, t := h.inode, h.task
-	if t != nil && t.unknown {
-		t.end(lostUnknown)
-	}
-	if _, err := t.Lease(); err != nil {
+	if err := t.CheckSync(); err != nil {
 		return err
 	}
 	err := n.sync(ctx)
@@ -132,7 +130,7 @@ func (h *handle) fsync(ctx context.Context, cancel <-chan struct{}, in *fuse.InH
 	err = h.told(ctx, err)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	cause := cmp.Or(n.fs.losses.report(h), h.dropped)
+	cause := cmp.Or(n.fs.losses.Report(n.ino, t.ID(), h.condition(), h.lossesAdded), h.dropped)
 	h.dropped = nil
 	if drops, last := n.writes.Drops(); h.drops != drops {
 		h.drops, cause = drops, last
@@ -145,17 +143,4 @@ func (h *handle) fsync(ctx context.Context, cancel <-chan struct{}, in *fuse.InH
 		w.Warned = true
 	}
 	return err
-}
-
-// checkRead keeps a task from reading old bytes where it believes its own writes to be. A service is ended, since it
-// might not sync the file for minutes. Any other task would only meet the same full disk again, without using a retry.
-func (h *handle) checkRead() error {
-	t := h.task
-	if t == nil || !h.view.losses.unnoticed(h.inode.ino, t.attempt) {
-		return nil
-	}
-	if t.service {
-		t.end(lostAndRead)
-	}
-	return dc.Errorf(dc.Internal, "read", h.inode.ino.String(), "earlier writes of this task to the file were lost")
 }

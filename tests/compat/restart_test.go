@@ -27,6 +27,10 @@ var renamedTypes = map[string]string{
 	"fs/datafs.savedSnapshotNode": "fs/datafs/internal/snapshots.savedNode",
 	"fs/datafs.savedSnapshots":    "fs/datafs/internal/snapshots.Saved",
 	"fs/datafs.savedWatch":        "fs/datafs/internal/control.savedWatch",
+	"fs/datafs.savedAttempt":      "fs/datafs/internal/losses.SavedAttempt",
+	"fs/datafs.savedFence":        "fs/datafs/internal/losses.SavedFence",
+	"fs/datafs.savedLoss":         "fs/datafs/internal/losses.savedLoss",
+	"fs/datafs.savedLosses":       "fs/datafs/internal/losses.savedLosses",
 }
 
 func TestWhatADaemonLeavesDecodesWithoutLoss(t *testing.T) {

@@ -1,11 +1,9 @@
-package datafs
+package losses
 
 import (
-	"context"
 	"errors"
 
 	"missingos/fs/datafs/internal/marks"
-	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/leaseclock"
 )
@@ -19,21 +17,22 @@ var errMappingCut = errors.New("the file may have been mapped for writing when t
 // A mappableFile is open for reading and writing on the node's own mount.
 type mappableFile struct {
 	ino      file.Ino
-	unmapped bool // as of PrepareUnmount
+	unmapped bool // as of NoteUnmapped
 }
 
-// loseMount is called when the mount of earlier daemons is known to have ended.
-func (l *losses) loseMount() {
+// LoseMount is called when the mount of earlier daemons is known to have ended.
+func (l *Losses) LoseMount() {
 	for slot, m := range l.takeMountMarks() {
 		if m.Kind == markMappable {
 			l.add(file.Ino(m.Value), fileLoss{by: attemptOf(m), cause: errMappingCut})
-			l.noteEnding(attemptOf(m), lostDescriptor, leaseclock.Now())
+			l.noteEnding(attemptOf(m), LostDescriptor, leaseclock.Now())
 		}
 		l.table.Load().Remove(slot)
 	}
 }
 
-func (l *losses) markMappable(ino file.Ino, by attemptID) marks.Slot {
+// MarkMappable follows the open of such a file.
+func (l *Losses) MarkMappable(ino file.Ino, by AttemptID) marks.Slot {
 	slot, err := l.table.Load().Put(0, by.mark(markMappable, uint64(ino)))
 	if err != nil {
 		l.log.Warn("cannot record that a file may be mapped", "inode", uint64(ino), "err", err)
@@ -46,7 +45,8 @@ func (l *losses) markMappable(ino file.Ino, by attemptID) marks.Slot {
 	return slot
 }
 
-func (l *losses) unmarkMappable(slot marks.Slot) {
+// UnmarkMappable follows its release.
+func (l *Losses) UnmarkMappable(slot marks.Slot) {
 	if slot == 0 {
 		return
 	}
@@ -55,28 +55,24 @@ func (l *losses) unmarkMappable(slot marks.Slot) {
 	l.unmarkMappableLocked(slot)
 }
 
-func (l *losses) unmarkMappableLocked(slot marks.Slot) {
+func (l *Losses) unmarkMappableLocked(slot marks.Slot) {
 	if l.mappable[slot] != nil {
 		delete(l.mappable, slot)
 		l.table.Load().Remove(slot)
 	}
 }
 
-// PrepareUnmount notes which open files are not mapped, so that their next fsync need not fail. It ends the
-// waits for copies.
-func (f *FS) PrepareUnmount() {
-	if f.stopping.Store(true); f.restarting.Load() {
-		return
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), dc.OpTimeout/2)
-	defer cancel()
-	f.recallAllStores(ctx)
-	f.losses.eachUnmapped(func(_ marks.Slot, m *mappableFile) { m.unmapped = true })
+// A MappingScan finds out which files some process has mapped shared.
+type MappingScan func() (mapped func(file.Ino) bool, _ error)
+
+// NoteUnmapped comes before the unmount.
+func (l *Losses) NoteUnmapped(scan MappingScan) {
+	l.eachUnmapped(scan, func(_ marks.Slot, m *mappableFile) { m.unmapped = true })
 }
 
-// dismissUnmapped follows the unmount.
-func (l *losses) dismissUnmapped() {
-	l.eachUnmapped(func(slot marks.Slot, m *mappableFile) {
+// DismissUnmapped follows the unmount.
+func (l *Losses) DismissUnmapped(scan MappingScan) {
+	l.eachUnmapped(scan, func(slot marks.Slot, m *mappableFile) {
 		if m.unmapped {
 			l.unmarkMappableLocked(slot)
 		}
@@ -84,21 +80,21 @@ func (l *losses) dismissUnmapped() {
 }
 
 // eachUnmapped calls fn under the lock for the mappable files that no process has mapped shared.
-func (l *losses) eachUnmapped(fn func(marks.Slot, *mappableFile)) {
+func (l *Losses) eachUnmapped(scan MappingScan, fn func(marks.Slot, *mappableFile)) {
 	l.mu.Lock()
 	none := len(l.mappable) == 0
 	l.mu.Unlock()
 	if none {
 		return
 	}
-	mapped, err := mappedFiles(context.Background(), true)
+	mapped, err := scan()
 	if err != nil { // any may be mapped
 		return
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for slot, m := range l.mappable {
-		if mapped[m.ino] == nil {
+		if !mapped(m.ino) {
 			fn(slot, m)
 		}
 	}

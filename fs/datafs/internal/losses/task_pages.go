@@ -1,22 +1,18 @@
-package datafs
+package losses
 
 import (
-	"context"
 	"maps"
-	"slices"
 	"sync"
 
 	"missingos/fs/datafs/internal/marks"
-	"missingos/fs/datafs/internal/twins"
 	"missingos/srv/dc/file"
 )
 
 // taskPages has a mark for each file of which a task with a sandbox may have pages. The next daemon drops those. The
 // mark says since which version others may have changed the file, which it must know for pages whose twins are lost.
-// Its lock comes after inode.mu and task.mu.
 type taskPages struct {
 	mu    sync.Mutex
-	files map[file.Ino]map[attemptID]*pagedFile
+	files map[file.Ino]map[AttemptID]*pagedFile
 }
 
 type pagedFile struct {
@@ -25,12 +21,12 @@ type pagedFile struct {
 	inherited bool   // from an earlier daemon; it lasts until the pages are dropped, since handles may not be known
 }
 
-func (p *taskPages) setLocked(ino file.Ino, id attemptID, f *pagedFile) {
+func (p *taskPages) setLocked(ino file.Ino, id AttemptID, f *pagedFile) {
 	if p.files == nil {
-		p.files = map[file.Ino]map[attemptID]*pagedFile{}
+		p.files = map[file.Ino]map[AttemptID]*pagedFile{}
 	}
 	if p.files[ino] == nil {
-		p.files[ino] = map[attemptID]*pagedFile{}
+		p.files[ino] = map[AttemptID]*pagedFile{}
 	}
 	p.files[ino][id] = f
 }
@@ -42,23 +38,24 @@ func (p *taskPages) recover(slot marks.Slot, m marks.Mark) {
 }
 
 // forget removes the marks of the selected tasks.
-func (p *taskPages) forget(table *marks.Table, selected func(attemptID) bool) {
+func (p *taskPages) forget(table *marks.Table, selected func(AttemptID) bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for ino := range p.files {
-		p.removeLocked(table, ino, func(id attemptID, _ *pagedFile) bool { return selected(id) })
+		p.removeLocked(table, ino, func(id AttemptID, _ *pagedFile) bool { return selected(id) })
 	}
 }
 
-// closed follows the last release of a file on this node.
-func (p *taskPages) closed(table *marks.Table, ino file.Ino) {
+// Closed follows the last release of a file on this node.
+func (l *Losses) Closed(ino file.Ino) {
+	p, table := &l.pages, l.table.Load()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.removeLocked(table, ino, func(_ attemptID, f *pagedFile) bool { return !f.inherited })
+	p.removeLocked(table, ino, func(_ AttemptID, f *pagedFile) bool { return !f.inherited })
 }
 
-func (p *taskPages) removeLocked(table *marks.Table, ino file.Ino, selected func(attemptID, *pagedFile) bool) {
-	maps.DeleteFunc(p.files[ino], func(id attemptID, f *pagedFile) bool {
+func (p *taskPages) removeLocked(table *marks.Table, ino file.Ino, selected func(AttemptID, *pagedFile) bool) {
+	maps.DeleteFunc(p.files[ino], func(id AttemptID, f *pagedFile) bool {
 		goes := selected(id, f)
 		if goes {
 			table.Remove(f.slot)
@@ -70,8 +67,8 @@ func (p *taskPages) removeLocked(table *marks.Table, ino file.Ino, selected func
 	}
 }
 
-// readsPages comes before the task's kernel is given pages of a file, as of version or later.
-func (t *task) readsPages(ino file.Ino, version uint64) error {
+// ReadsPages comes before the task's kernel is given pages of a file, as of version or later.
+func (t *Task) ReadsPages(ino file.Ino, version uint64) error {
 	if t == nil {
 		return nil
 	}
@@ -86,17 +83,17 @@ func (t *task) readsPages(ino file.Ino, version uint64) error {
 	return t.markPagedLocked(ino, f)
 }
 
-// madeVersion follows a change by the task alone, which its pages do not lack.
-func (t *task) madeVersion(ino file.Ino, version uint64) {
+// MadeVersion follows a change by the task alone, which its pages do not lack.
+func (t *Task) MadeVersion(ino file.Ino, version uint64) {
 	t.advancePaged(ino, version, func(behind int32) bool { return behind == 1 })
 }
 
-// pagesHave notes that the task's pages lack nothing of a version.
-func (t *task) pagesHave(ino file.Ino, version uint64) {
+// PagesHave notes that the task's pages lack nothing of a version.
+func (t *Task) PagesHave(ino file.Ino, version uint64) {
 	t.advancePaged(ino, version, func(behind int32) bool { return behind > 0 })
 }
 
-func (t *task) advancePaged(ino file.Ino, version uint64, applies func(behind int32) bool) {
+func (t *Task) advancePaged(ino file.Ino, version uint64, applies func(behind int32) bool) {
 	if t == nil {
 		return
 	}
@@ -109,15 +106,15 @@ func (t *task) advancePaged(ino file.Ino, version uint64, applies func(behind in
 	}
 }
 
-func (t *task) markPagedLocked(ino file.Ino, f *pagedFile) (err error) {
+func (t *Task) markPagedLocked(ino file.Ino, f *pagedFile) (err error) {
 	m := t.attempt.mark(markPaged, uint64(ino))
 	m.Seconds = f.version
 	f.slot, err = t.losses.table.Load().Put(f.slot, m)
 	return err
 }
 
-// inheritedVersion tells whether earlier daemons have given the task's kernel pages of a file.
-func (t *task) inheritedVersion(ino file.Ino) (version uint32, ok bool) {
+// InheritedVersion tells whether earlier daemons have given the task's kernel pages of a file.
+func (t *Task) InheritedVersion(ino file.Ino) (version uint32, ok bool) {
 	if t == nil {
 		return 0, false
 	}
@@ -130,8 +127,8 @@ func (t *task) inheritedVersion(ino file.Ino) (version uint32, ok bool) {
 	return 0, false
 }
 
-// inheritedFiles lists those files.
-func (t *task) inheritedFiles() (inos []file.Ino) {
+// InheritedFiles lists those files.
+func (t *Task) InheritedFiles() (inos []file.Ino) {
 	if t == nil {
 		return nil
 	}
@@ -146,8 +143,8 @@ func (t *task) inheritedFiles() (inos []file.Ino) {
 	return inos
 }
 
-// droppedPages notes that the task's kernel has no pages of a file left from earlier daemons.
-func (t *task) droppedPages(ino file.Ino) {
+// DroppedPages notes that the task's kernel has no pages of a file left from earlier daemons.
+func (t *Task) DroppedPages(ino file.Ino) {
 	if t == nil {
 		return
 	}
@@ -157,18 +154,4 @@ func (t *task) droppedPages(ino file.Ino) {
 	if f := p.files[ino][t.attempt]; f != nil {
 		f.inherited = false
 	}
-}
-
-// checkTaskPages finds out what the pages of t may lack, given its inheritedVersion. The file has just been refreshed.
-func (n *inode) checkTaskPages(ctx context.Context, t *task, paged uint32) (_ *twins.Doubt, err error) {
-	n.mu.Lock()
-	version := n.last.Version
-	others := slices.ContainsFunc(n.writes.Writers(), func(w writer) bool { return w.Task != t })
-	n.mu.Unlock()
-	behind := uint64(uint32(version) - paged)
-	pages := &twins.Doubt{Known: !others && behind == 0}
-	if log := n.fs.writeLog; log != nil && !others && behind > 0 && behind <= version {
-		pages.Changed, pages.Known, err = log.Written(ctx, n.ino, version-behind, version)
-	}
-	return pages, err
 }

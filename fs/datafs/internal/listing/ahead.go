@@ -1,4 +1,4 @@
-package datafs
+package listing
 
 import (
 	"context"
@@ -17,8 +17,8 @@ const (
 	aheadFor  = 100 * time.Millisecond // a page waits for changes of all that is in it, which the look-up need not
 )
 
-// missedNames counts, for the directories in use, the names that had to be asked of the leader.
-type missedNames struct {
+// Missed counts, for the directories in use, the names that had to be asked of the leader.
+type Missed struct {
 	mu    sync.Mutex
 	slots [missSlots]missedIn
 }
@@ -31,17 +31,17 @@ type missedIn struct {
 	done   bool   // nothing more is to be listed; also while a page is
 }
 
-// listAhead lists a page of a directory in which names keep being missed, so that the service knows the next ones: those that are there, and once it has
-// seen all, those that are not, which every creation asks for first. A page costs several look-ups, so there is one for the 2nd miss, the 4th, the 8th and so on:
-// a directory that is huge, or whose lease other nodes keep ending, costs a few pages a second.
-func (f *FS) listAhead(ctx context.Context, dir file.Ino, name string) {
-	if _, left := f.cfg.Service.LeasedName(dir, name); left > 0 {
+// ListAhead lists a page of a directory in which names keep being missed, so that the service knows the next ones:
+// those that are there, and once it has seen all, those that are not, which every creation asks for first. A page costs
+// several look-ups, so there is one for the 2nd miss, the 4th, the 8th and so on: a directory that is huge, or whose
+// lease other nodes keep ending, costs a few pages a second.
+func (m *Missed) ListAhead(ctx context.Context, node *service.Node, dir file.Ino, name string) {
+	if _, left := node.LeasedName(dir, name); left > 0 {
 		return
 	}
-	if _, left := f.cfg.Service.Leased(dir); left <= 0 { // nothing would be kept
+	if _, left := node.Leased(dir); left <= 0 { // nothing would be kept
 		return
 	}
-	m := &f.misses
 	s := &m.slots[dir%missSlots]
 	m.mu.Lock()
 	if s.dir != dir || time.Since(s.since) > missesFor {
@@ -57,13 +57,13 @@ func (f *FS) listAhead(ctx context.Context, dir file.Ino, name string) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, aheadFor)
 	defer cancel()
-	page, err := f.cfg.Service.List(ctx, dir, began.after, service.DirPage)
-	if err != nil || len(page) < service.DirPage { // the look-up finds out by itself what is wrong
+	page, err := node.List(ctx, dir, began.after, dirPage)
+	if err != nil || len(page) < dirPage { // the look-up finds out by itself what is wrong
 		return
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if s.dir == dir && s.since.Equal(began.since) {
-		s.after, s.done = page[service.DirPage-1].Name, false
+		s.after, s.done = page[dirPage-1].Name, false
 	}
 }
