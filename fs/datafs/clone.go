@@ -122,6 +122,5 @@ func (n *inode) copyFrom(ctx context.Context, from *inode, to *handle, c file.Cl
 	if err != nil || m == 0 {
 		return 0, err
 	}
-	who, _ := dc.PrincipalOf(ctx)
-	return int64(m), n.write(ctx, who, to, false, c.ToOff, buf[:m])
+	return int64(m), to.bufferBytes(ctx, placement{off: c.ToOff}, buf[:m])
 }

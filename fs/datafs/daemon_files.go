@@ -56,8 +56,7 @@ func (d daemonCore) change(
 	defer d.fs.release(n)
 	n.pages.Share()
 	n.collectStores(ctx, nil)
-	who, _ := dc.PrincipalOf(ctx)
-	if err := n.write(ctx, who, h, at.appending, at.off, p); err != nil {
+	if err := h.bufferBytes(ctx, at, p); err != nil {
 		return err
 	}
 	defer n.afterChange(ctx, nil)
@@ -68,7 +67,6 @@ func (d daemonCore) Fill(ctx context.Context, c *file.Content, source io.Reader)
 	h := d.fs.daemonHandle(c)
 	defer d.fs.release(h.inode)
 	defer h.inode.afterChange(ctx, nil)
-	who, _ := dc.PrincipalOf(ctx)
 	for off := int64(0); ; {
 		p, err := io.ReadAll(io.LimitReader(source, fillBytes))
 		if err != nil {
@@ -77,7 +75,7 @@ func (d daemonCore) Fill(ctx context.Context, c *file.Content, source io.Reader)
 		if len(p) == 0 {
 			return h.told(ctx, h.inode.sync(ctx))
 		}
-		if err := h.inode.write(ctx, who, h, false, off, p); err != nil {
+		if err := h.bufferBytes(ctx, placement{off: off}, p); err != nil {
 			return err
 		}
 		off += int64(len(p))

@@ -217,7 +217,7 @@ func (m *member) takeIndex(ctx context.Context, h *handle, first bool) (err erro
 	// Publish the index without its mark, so that it is repaired if this turn never ends.
 	header, write := plan.Header(lastCommit)
 	if write {
-		err = m.writeHeader(ctx, h, header)
+		err = writeHeader(ctx, h, header)
 	}
 	published := h.told(ctx, m.index.flush(ctx))
 	if err != nil || published != nil {
@@ -236,9 +236,9 @@ func (m *member) admitFaults(ctx context.Context) {
 	m.report(func(t *turns.Member) { t.Continue(time.Now()) })
 }
 
-func (m *member) writeHeader(ctx context.Context, h *handle, header dbindex.Header) error {
-	who, _ := dc.PrincipalOf(ctx)
-	return m.index.write(ctx, who, h, false, 0, header[:])
+// writeHeader writes through a handle of the index.
+func writeHeader(ctx context.Context, h *handle, header dbindex.Header) error {
+	return h.bufferBytes(ctx, placement{}, header[:])
 }
 
 // recall ends the turn in the background. After a failure, the next question brings another try.
@@ -301,7 +301,7 @@ func (m *member) keepTurn(ctx context.Context, h *handle, had bool) error {
 	version, unpublished := n.attr().Version, n.dirtySince(0)
 	header, err := n.readHeader(ctx, 0)
 	if err == nil && ask(m, func(t *turns.Member) bool { return t.Reopen(&header) }) {
-		if err = m.writeHeader(ctx, h, header); err != nil {
+		if err = writeHeader(ctx, h, header); err != nil {
 			return err
 		}
 		if err = n.flush(ctx); errors.Is(err, dc.NoSpace) && unpublished && n.attr().Version == version {
@@ -399,7 +399,7 @@ func (m *member) publish(ctx context.Context, h *handle, had bool) error {
 	header, err := m.index.readHeader(ctx, 0)
 	complete := had && !m.lostWrites(append(files, m.index)) && h.writable && m.index.attr().Nlink > 0
 	if complete && ask(m, func(t *turns.Member) bool { return t.Complete(&header) }) {
-		err = m.writeHeader(ctx, h, header)
+		err = writeHeader(ctx, h, header)
 	}
 	return cmp.Or(err, m.index.handOver(ctx))
 }

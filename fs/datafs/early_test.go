@@ -119,7 +119,7 @@ func (w *scribe) write(offMiB, mib int) {
 	for off := offMiB * dc.MiB; off < (offMiB+mib)*dc.MiB; off += dc.MiB {
 		w.fill++
 		p := bytes.Repeat([]byte{w.fill}, dc.MiB)
-		if w.n.write(w.t.Context(), dc.Principal{}, &handle{inode: w.n}, false, int64(off), p) == nil {
+		if (&handle{inode: w.n}).bufferBytes(w.t.Context(), placement{off: int64(off)}, p) == nil {
 			w.want = append(w.want, make([]byte, max(0, off+len(p)-len(w.want)))...)
 			copy(w.want[off:], p)
 		}

@@ -10,19 +10,11 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"missingos/fs/datafs/internal/background"
 	"missingos/fs/datafs/internal/blocks"
-	"missingos/fs/datafs/internal/control"
-	"missingos/fs/datafs/internal/holders"
 	"missingos/fs/datafs/internal/kernelcache"
-	"missingos/fs/datafs/internal/listing"
 	"missingos/fs/datafs/internal/losses"
-	"missingos/fs/datafs/internal/permit"
-	"missingos/fs/datafs/internal/quota"
 	"missingos/fs/datafs/internal/request"
-	"missingos/fs/datafs/internal/service"
 	"missingos/fs/datafs/internal/snapshots"
-	"missingos/fs/datafs/internal/trash"
 	"missingos/fs/datafs/internal/twins"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
@@ -107,9 +99,7 @@ type FS struct {
 // shared is what all connections of a node have in common.
 type shared struct {
 	features
-	node     *service.Node
-	rights   *permit.Checker
-	requests request.Node
+	parts
 
 	inlinePause inlinePause
 
@@ -119,7 +109,6 @@ type shared struct {
 	reclaiming atomic.Bool   // see keepClaims
 	firstOpen  chan struct{} // wakes tendClaims
 	deferred   deferredFiles
-	losses     *losses.Losses
 	hostTasks  atomic.Pointer[HostTasks]
 	twinStore  twins.Store
 	own        *FS // the node's own mount
@@ -127,13 +116,6 @@ type shared struct {
 	indexNames indexNames
 	kernels    kernelcache.Set
 	started    time.Time
-	misses     listing.Missed
-	trash      *trash.Trashes
-	volumes    *holders.Holders
-	quotas     *quota.Accounts
-	controls   *control.Node
-	blocks     *blocks.Cache
-	async      *background.Group
 	stopping   atomic.Bool // see PrepareUnmount
 	mapsDirect atomic.Bool // the kernel lets a descriptor that bypasses its cache be mapped
 	skipsFlush atomic.Bool // it obeys FOPEN_NOFLUSH, so the dropper's close does not wait for a reader's lock
@@ -157,8 +139,8 @@ type shared struct {
 
 var _ fuse.RawFileSystem = (*FS)(nil)
 
-// New makes the room and starts its background flushing; Close ends it. Hand it to fs.Mount as Config.Data, with KillPriv: set-id bits
-// are cleared by the machine.
+// New makes the room and starts its background flushing; Close ends it. Hand it to fs.Mount as Config.Data, with
+// KillPriv: set-id bits are cleared by the machine.
 func New(cfg Config) *FS {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
@@ -172,24 +154,9 @@ func New(cfg Config) *FS {
 	ctx, stop := context.WithCancel(dc.WithPrincipal(context.Background(), dc.System(cfg.Node)))
 	s := &shared{cfg: cfg, stop: stop, inodes: map[file.Ino]*inode{}, last: synth.FirstNumber()}
 	s.features, s.released.L = featuresOf(cfg.Service), &s.mu
-	s.node = &service.Node{
-		Service: cfg.Service, Features: service.FeaturesOf(cfg.Service),
-		ID: cfg.Node, Worker: cfg.Worker, Formats: cfg.Formats, Log: cfg.Log,
-	}
-	s.rights = permit.New(cfg.Auth, s.node.Features)
-	s.trash, s.volumes = trash.New(s.node), holders.New(s.node, cfg.Volumes)
-	s.quotas = quota.New(s.node, s.trash, quotaCore{s})
-	s.async = background.New(cfg.Node)
-	s.blocks = blocks.New(blocks.Config{
-		Store: cfg.Service, Node: cfg.Node, Worker: cfg.Worker, Disk: cfg.Cache, Permit: s.rights.PermitCached,
-		Background: s.async,
-	})
-	s.controls = control.New(control.Config{
-		Node: s.node, Rights: s.rights, Requests: &s.requests, Quotas: s.quotas, Trash: s.trash, Holders: s.volumes,
-		Writeback: s.writeback, Cache: cfg.Cache, Path: cfg.Path, OwnLocks: turnByte,
-	})
+	s.makeParts()
 	f := s.view(cfg.Door, false)
-	f.firstOpen, f.losses = make(chan struct{}, 1), losses.New(cfg.Log)
+	f.firstOpen = make(chan struct{}, 1)
 	f.life, f.first, f.tasksAdopted = ctx, f.last, make(chan struct{})
 	f.twinStore.Dir = cfg.SpillDir
 	f.own, f.started = f, time.Now()

@@ -7,11 +7,8 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"missingos/fs/datafs/internal/daemonfs"
-	"missingos/fs/datafs/internal/kernelcache"
 	"missingos/fs/datafs/internal/losses"
 	"missingos/fs/datafs/internal/request"
-	"missingos/fs/datafs/internal/snapshots"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -93,21 +90,6 @@ func (f *FS) inherit(flags map[uint64]uint32) {
 	for fh := range flags {
 		f.unknownReaders = f.unknownReaders || fh&cachedBit != 0
 	}
-}
-
-func (s *shared) view(door *synth.Door, guest bool) *FS {
-	f := &FS{
-		RawFileSystem: fuse.NewDefaultRawFileSystem(), shared: s, door: door, guest: guest,
-		kernel: kernelcache.New(s.cfg.Service, guest), handles: map[uint64]*handle{}, dirs: map[uint64]*dirHandle{},
-	}
-	f.req = s.requests.NewConn(door, guest, s.rights, origin{f})
-	f.files = daemonfs.New(daemonfs.Config{
-		Node: s.node, Rights: s.rights, Quotas: s.quotas, Holders: s.volumes, Blocks: s.blocks, Core: daemonCore{f},
-	})
-	f.snapshots = snapshots.New(snapshots.Config{
-		Node: s.node, Rights: s.rights, Blocks: s.blocks, Door: door, Requests: f.req, Core: snapshotCore{f},
-	})
-	return f
 }
 
 // leave takes the place of Suspend in a daemon without a keeper. It gives the flags of those handles for writing of

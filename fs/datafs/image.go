@@ -32,8 +32,7 @@ func (i imageFile) Extents(ctx context.Context, off, end int64) (_ *file.Content
 }
 
 func (i imageFile) Write(ctx context.Context, p []byte, off int64) error {
-	who, _ := dc.PrincipalOf(ctx)
-	return i.h.inode.write(ctx, who, i.h, false, off, p)
+	return i.h.bufferBytes(ctx, placement{off: off}, p)
 }
 
 func (i imageFile) Flush(ctx context.Context) error { return i.h.inode.flush(ctx) }

@@ -14,7 +14,6 @@ import (
 // writeBack takes pages that were stored to through a mapping. A drop may be waiting for it, so it waits only for
 // those of connections that were there first, and only briefly.
 func (h *handle) writeBack(ctx context.Context, off int64, data []byte) error {
-	who, _ := dc.PrincipalOf(ctx)
 	n, p := h.inode, h.pages
 	h.stored.Store(true)
 	if h.clashed.Load() {
@@ -28,7 +27,7 @@ func (h *handle) writeBack(ctx context.Context, off int64, data []byte) error {
 	var conflict error // of some page; the others are written
 	stored := p.Twins.Stores(off, data)
 	at := placement{off: off, applied: true, attempt: writes.Attempt{Reads: pagesAround(off, data), Pages: true}}
-	err := n.writeFrom(ctx, who, h, at, func() (merged []byte, err error) {
+	err := h.buffer(ctx, at, func() (merged []byte, err error) {
 		if err := h.checkPostponed(ctx); err != nil {
 			return nil, err
 		}

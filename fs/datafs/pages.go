@@ -14,8 +14,8 @@ import (
 	"missingos/srv/dc/file"
 )
 
-// Package pagecache decides when the kernel's pages must go. This file reports opens, reads and writes to it, and
-// pages_drop.go carries out the drops.
+// Package pagecache decides when the kernel's pages must go. This file reports opens and reads to it, write.go reports
+// writes, and pages_drop.go carries out the drops.
 
 // connPages is what the kernel of one connection may have cached of an open file.
 type connPages = pagecache.Conn[*FS]
@@ -109,7 +109,7 @@ func (h *handle) fillPages(ctx context.Context, in *fuse.ReadIn, dst []byte) (in
 	if h.clashed.Load() {
 		return 0, h.clashError()
 	}
-	got, err := h.read(ctx, in, dst)
+	got, err := h.readCurrent(ctx, in, dst)
 	if err != nil {
 		return 0, err
 	}
@@ -126,69 +126,6 @@ func (h *handle) fillPages(ctx context.Context, in *fuse.ReadIn, dst []byte) (in
 func (n *inode) buffersAlone() bool {
 	modes, _, _ := n.claimed()
 	return modes&file.ClaimBuffer != 0
-}
-
-// routeOf tells what the kernel has done to its pages for a write(2).
-func (h *handle) routeOf(in *fuse.WriteIn) pagecache.Route {
-	switch {
-	case in.WriteFlags&fuse.WRITE_LOCKOWNER == 0: // only writes that bypass the cache name their lock owner
-		return pagecache.Through
-	case h.bypasses() && h.view.mapsDirect.Load() && in.Flags&(unix.O_APPEND|unix.O_DIRECT) == 0:
-		return pagecache.Removed
-	}
-	return pagecache.Around
-}
-
-// write takes the data of a write(2), and keeps the pages of all connections in step with it:
-//
-//  1. Other connections write back what they have stored, since that came first.
-//  2. The write is buffered, and counts against all pages that the kernel does not apply it to.
-//  3. Those pages are dropped before it returns.
-func (h *handle) write(ctx context.Context, in *fuse.WriteIn, data []byte) error {
-	n, p, off, route := h.inode, h.pages, int64(in.Offset), h.routeOf(in)
-	use := pagecache.Use{Thread: in.Pid, From: off, To: off + int64(len(data))}
-	through := route == pagecache.Through
-	h.wrote.Store(true)
-	if through && h.view.guest {
-		h.usesPages(ctx)
-	} else if through { // a record would slow down each new file
-		n.claimPages(ctx, h.by)
-	}
-	applied, raced := p.BeginWrite(use, route)
-	if raced && through { // without twins, a store to a page that lacks the write would undo it
-		n.makeTwins(ctx, p, use.From, use.To)
-	}
-	if through {
-		p.Twins.Writing(off, data)
-	}
-
-	n.collectStores(ctx, p)
-	err := h.buffer(ctx, in, data, route, applied)
-	n.updateOthers(ctx, p)
-	if err == nil && h.recognize(off, data) {
-		h.reserveSoon(ctx)
-	}
-
-	raced = applied && p.EndWrite()
-	if raced && !through && err == nil {
-		p.Twins.Writing(off, data)
-		p.Refused() // a drop that has begun already would leave that note
-	}
-	if raced {
-		n.recordPages()
-	}
-	switch {
-	case raced && through && use.MayHoldPage():
-		// Until the drop, a store of the bytes that the write has replaced looks like a page that lacks the write.
-		ctx, cancel := context.WithTimeout(ctx, heldPageWait)
-		defer cancel()
-		n.updateOwn(ctx, p)
-	case raced || !through:
-		n.updateOwn(ctx, p)
-	case err == nil:
-		p.Twins.Wrote(off, data, false, p.NeedsTwins())
-	}
-	return err
 }
 
 // pagesAfterLock has a thread that has got a lock see what the last holder wrote, or stored on this node.
