@@ -16,7 +16,7 @@ import (
 func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
 	*out = fuse.AttrOut{}
 	ino, keeps := file.Ino(in.NodeId), f.keeps.Load()
-	if f.pages.is(in.Pid) {
+	if f.pages.Is(in.Pid) {
 		a, st := f.statDropped(cancel, &in.InHeader, ino)
 		fuseattr.Fill(f.door.Guest(), &out.Attr, &a)
 		return st

@@ -104,7 +104,7 @@ func (n *inode) clone(ctx context.Context, c file.Clone) (done int64, err error)
 func (n *inode) replaced(a file.Attr, own bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.unsynced.cloned(); own {
+	if n.unsynced.Cloned(); own {
 		n.writes.Changed(&a, nil)
 	}
 	if a.Version >= n.last.Version {

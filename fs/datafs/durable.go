@@ -4,20 +4,14 @@ import (
 	"context"
 	"errors"
 	"os"
-	"time"
 
+	"missingos/fs/datafs/internal/unsynced"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
 // A commit is on disk when it returns, and its blocks a second later. A power cut of all nodes between the two may cost what nobody has synced, but not what that
 // took the place of: such blocks go to disk before their commit (docs/design/blocks.md#sync-before-commit).
-
-// freshFor is how long after a write its blocks are not assumed to be on disk.
-const freshFor = time.Minute
-
-// isFresh tells whether blocks of a file may not be on disk yet.
-func isFresh(a file.Attr) bool { return time.Since(time.Unix(0, a.Ctime)) < freshFor }
 
 // endangers tells whether losing blocks that are written from off on would cost bytes that may have been synced: those that they replace, or those before
 // them in their page, which the kernel reads whole or not at all.
@@ -69,7 +63,7 @@ func (f *FS) guardClone(ctx context.Context, c *file.Clone) error {
 		c.IfTo = target.Revision()
 		return nil
 	}
-	if c.IfFrom = source.Revision(); !isFresh(source) {
+	if c.IfFrom = source.Revision(); !unsynced.IsFresh(source) {
 		return nil
 	}
 	return f.cfg.Service.SyncBlocks(ctx, c.From, nil)
@@ -78,7 +72,7 @@ func (f *FS) guardClone(ctx context.Context, c *file.Clone) error {
 // syncReplacing makes the file of a name durable that is about to take the place of another.
 func (f *FS) syncReplacing(ctx context.Context, dir file.Ino, name string, newDir file.Ino, newName string) error {
 	a, err := f.cfg.Service.Lookup(ctx, dir, name)
-	if err == nil && a.IsRegular() && a.Allocated > 0 && isFresh(a) {
+	if err == nil && a.IsRegular() && a.Allocated > 0 && unsynced.IsFresh(a) {
 		if _, err = f.cfg.Service.Lookup(ctx, newDir, newName); err == nil {
 			if err = f.cfg.Service.SyncBlocks(ctx, a.Ino, nil); f.cfg.Worker && errors.Is(err, dc.Denied) {
 				return nil // a file may be renamed by somebody who cannot read it
@@ -89,4 +83,38 @@ func (f *FS) syncReplacing(ctx context.Context, dir file.Ino, name string, newDi
 		return nil
 	}
 	return err
+}
+
+// syncOwn publishes everything and makes it durable. What was refused for good (dc.Stale)
+// does not keep what was published before from becoming durable.
+func (n *inode) syncOwn(ctx context.Context) error {
+	if err := n.begin(ctx); err != nil {
+		return err
+	}
+	wrote := n.dirtySince(0)
+	refused := publisher{inode: n, syncing: true}.run(ctx)
+	n.end()
+	if refused != nil && dc.KindOf(refused) != dc.Stale {
+		return refused
+	}
+	if !wrote || refused != nil { // else the commit has told what others wrote
+		if err := n.refresh(ctx); err != nil {
+			return err
+		}
+	}
+	n.mu.Lock()
+	blocks, all, done := n.unsynced.Begin(n.last, n.content)
+	if n.unsynced.Fresh() {
+		n.copies.doubts++
+	}
+	n.mu.Unlock()
+	if all || len(blocks) > 0 {
+		if err := n.fs.cfg.Service.SyncBlocks(ctx, n.ino, blocks); err != nil {
+			return err
+		}
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	done()
+	return refused
 }

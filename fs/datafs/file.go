@@ -108,7 +108,7 @@ func (f *FS) setFence(in *fuse.InHeader, value []byte) error {
 // Appending handles bypass its cache, since it cannot know where appended data ends up. So do those that only read,
 // and those of tasks, unless they are cached ones (cached.go).
 func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
-	if f.pages.is(in.Pid) {
+	if f.pages.Is(in.Pid) {
 		f.member(file.Ino(in.NodeId)).beforeDrop()
 		*out = fuse.OpenOut{OpenFlags: fuse.FOPEN_NOFLUSH} // it needs no handle
 		return fuse.OK

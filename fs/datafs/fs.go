@@ -175,9 +175,9 @@ func New(cfg Config) *FS {
 	f.done.Go(func() { f.background(ctx) })
 	f.done.Go(func() { f.reportOpens(ctx) })
 	f.pages.life = ctx
-	f.pages.start.Do(func() { f.startThread(ctx, &f.pages.mountThread) })
+	f.pages.start.Do(func() { f.startThread(ctx, &f.pages.Thread) })
 	if moves := f.node.Moves; moves != nil {
-		f.startThread(ctx, &f.walker.mountThread)
+		f.startThread(ctx, &f.walker.Thread)
 		f.done.Go(func() { f.followMoves(ctx, moves) })
 	}
 	return f

@@ -16,6 +16,7 @@ import (
 	"missingos/fs/datafs/internal/pagecache"
 	"missingos/fs/datafs/internal/quota"
 	"missingos/fs/datafs/internal/request"
+	"missingos/fs/datafs/internal/unsynced"
 	"missingos/fs/datafs/internal/writes"
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
@@ -63,7 +64,7 @@ type inode struct {
 	pageEnd       int64         // where the extents end that were heard of last; 0 if one page has all
 	writes        writes.File[*losses.Task, *request.Opener]
 	sending       int // early blocks under way
-	unsynced      unsyncedBlocks
+	unsynced      unsynced.Blocks
 	copies        copyChecks
 	nameless      bool
 	cachedHandles map[*handle]struct{}
@@ -81,7 +82,7 @@ func (f *FS) acquire(c *file.Content) *inode {
 		n.locking, n.owners = make(chan struct{}, 1), map[file.Lock]*handle{}
 		n.loading, n.reserving = make(chan struct{}, 1), make(chan struct{}, 1)
 		n.noting = make(chan struct{}, 1)
-		n.unsynced.opened(c.Attr)
+		n.unsynced.Opened(c.Attr)
 		n.quota.Open(f.quotas, quotaInode{n}, c.Attr)
 		if slices.Contains(f.recalled, n.ino) {
 			n.pages.Share()
@@ -263,7 +264,7 @@ func (n *inode) setAttr(ctx context.Context, set file.SetAttr) (file.Attr, error
 	if a.Version >= n.last.Version {
 		empty := set.Size != nil && *set.Size == 0 && a.Version == n.last.Version+1
 		if set.Size != nil {
-			n.unsynced.trackOwn(n.last.Revision(), a.Revision())
+			n.unsynced.TrackOwn(n.last.Revision(), a.Revision())
 			n.writes.Changed(&a, nil)
 		}
 		n.setLastLocked(a)

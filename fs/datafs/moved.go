@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/datafs/internal/kernelcache"
+	"missingos/fs/datafs/internal/mountthread"
 	"missingos/fs/internal/selfcall"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -21,14 +22,14 @@ const moveTries = 5
 
 // A pathWalker is the thread that looks moved directories up. On a worker it does that as one of the mount's users.
 type pathWalker struct {
-	mountThread
+	mountthread.Thread
 	visitors sync.Map // the local uids that have looked something up under a login
 	as       atomic.Pointer[dc.Principal]
 }
 
 // visit notes the caller of a request to a worker's mount, and gives the walker's own requests their user.
 func (w *pathWalker) visit(ctx context.Context, h *fuse.InHeader) context.Context {
-	if as := w.as.Load(); as != nil && w.is(h.Pid) {
+	if as := w.as.Load(); as != nil && w.Is(h.Pid) {
 		return dc.WithPrincipal(ctx, *as)
 	}
 	if p, _ := dc.PrincipalOf(ctx); h.Opcode == opLookup && p.Via != nil && p.Via.Login != 0 {
@@ -77,7 +78,7 @@ func (f *FS) followMove(ctx context.Context, moves Moves, ino file.Ino) {
 		if name == "" {
 			return
 		}
-		err := f.walker.open(ctx, selfcall.Call{Dir: []byte(f.cfg.Path), Name: []byte(name), Walk: true})
+		err := f.walker.Open(ctx, selfcall.Call{Dir: []byte(f.cfg.Path), Name: []byte(name), Walk: true})
 		if !errors.Is(err, unix.ESTALE) || try == moveTries {
 			return // the next lookup by anybody does the same
 		}

@@ -146,7 +146,7 @@ func (n *inode) commitInOrder(
 		if refusal == nil {
 			n.mu.Lock()
 			n.advancePagesLocked(c.IfUnchanged.Version, a.Version)
-			n.unsynced.trackCommit(c.IfUnchanged, a.Revision())
+			n.unsynced.TrackCommit(c.IfUnchanged, a.Revision())
 			n.mu.Unlock()
 		}
 		if c.IfUnchanged.Version == 0 || !errors.Is(refusal, dc.Conflict) {

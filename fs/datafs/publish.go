@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"missingos/fs/datafs/internal/unsynced"
 	"missingos/fs/datafs/internal/writes"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -113,7 +114,7 @@ func (n publisher) publishRuns(ctx context.Context) error {
 	}
 	blocks := pack(runs, commit)
 	inline := durable && n.carry(blocks, commit)
-	durable = durable || time.Since(timeOf(mtime)) > freshFor/2 // after an outage; others judge by the write's time
+	durable = durable || time.Since(timeOf(mtime)) > unsynced.FreshFor/2 // after an outage; others judge by the write's time
 	if !inline {
 		durable = durable || n.syncing && len(blocks) == 1 // many are synced together, afterwards
 		if err := n.upload(ctx, blocks, commit, durable); err != nil {
@@ -254,7 +255,7 @@ func (n *inode) changedLocked(commit *file.Commit, attr file.Attr) {
 // newsLocked takes in the outcome of a commit of our own.
 func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 	n.content = n.content.After(commit, attr)
-	n.unsynced.trackOwn(n.last.Revision(), attr.Revision())
+	n.unsynced.TrackOwn(n.last.Revision(), attr.Revision())
 	n.advancePagesLocked(attr.Version-1, attr.Version)
 	if writers := n.writes.Writers(); len(writers) == 1 {
 		writers[0].Task.MadeVersion(n.ino, attr.Version)
@@ -269,7 +270,7 @@ func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 			n.copies.doubts++
 			n.copies.moved = n.copies.doubts
 		}
-		n.unsynced.add(l)
+		n.unsynced.Add(l)
 	}
 }
 

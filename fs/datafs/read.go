@@ -28,7 +28,7 @@ const changesSeen = 5
 // Read implements fuse.RawFileSystem.
 func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
 	// The daemon's own thread reads for wakeWaiters, and has no handle of its own.
-	if f.pages.is(in.Pid) {
+	if f.pages.Is(in.Pid) {
 		m := f.member(file.Ino(in.NodeId))
 		if m == nil || m.lacksTurn() {
 			return nil, fuse.EIO

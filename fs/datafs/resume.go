@@ -280,7 +280,7 @@ func (h *handle) load() error {
 	f.quotas.Note(c.Attr)
 	n.learn(&c)
 	n.mu.Lock()
-	n.unsynced.opened(c.Attr)
+	n.unsynced.Opened(c.Attr)
 	earliest := n.earliest
 	n.mu.Unlock()
 	if earliest != nil {

@@ -235,7 +235,8 @@ func (w bufferWriter) Lost(inos []file.Ino) {
 			n.locked.Store(true)
 			n.mu.Lock()
 			n.writes.Forfeit()
-			n.last, n.content, n.unsynced.tracked = file.Attr{Ino: ino}, nil, file.Revision{}
+			n.last, n.content = file.Attr{Ino: ino}, nil
+			n.unsynced.Reverted()
 			n.writes.Saw(&n.last)
 			n.pages.Reverted()
 			n.mu.Unlock()

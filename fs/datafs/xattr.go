@@ -36,7 +36,7 @@ func (f *FS) unasked(h *fuse.InHeader, name string) (fuse.Status, bool) {
 	}
 	if a, left := f.cfg.Service.Leased(file.Ino(h.NodeId)); left > 0 {
 		noACL, noXattr = !a.ACL, !a.Xattrs
-	} else if n := f.open(file.Ino(h.NodeId)); n != nil && n.cutOff.Load() && f.pages.is(h.Pid) { // see statDropped
+	} else if n := f.open(file.Ino(h.NodeId)); n != nil && n.cutOff.Load() && f.pages.Is(h.Pid) { // see statDropped
 		noACL = !n.attr().ACL
 	}
 	return fuse.ENODATA, acl && noACL || !acl && noXattr
