@@ -230,8 +230,10 @@ func (f *FS) StatFs(cancel <-chan struct{}, h *fuse.InHeader, out *fuse.StatfsOu
 	}
 	const inodesLeft = 1 << 40 // inode numbers do not run out; their rows take room of the same disks
 	*out = fuse.StatfsOut{
-		Blocks: uint64(sp.Total) / fuseattr.BlockBytes, Bfree: uint64(sp.Free) / fuseattr.BlockBytes, Bavail: uint64(sp.Free) / fuseattr.BlockBytes,
-		Files: uint64(sp.Inodes) + inodesLeft, Ffree: inodesLeft, Bsize: fuseattr.BlockBytes, Frsize: fuseattr.BlockBytes, NameLen: nameMax,
+		Blocks: uint64(sp.Total) / fuseattr.BlockBytes, Bfree: uint64(sp.Free) / fuseattr.BlockBytes,
+		Bavail: uint64(sp.Free) / fuseattr.BlockBytes,
+		Files:  uint64(sp.Inodes) + inodesLeft, Ffree: inodesLeft,
+		Bsize: fuseattr.BlockBytes, Frsize: fuseattr.BlockBytes, NameLen: nameMax,
 	}
 	if refused == nil {
 		f.quotas.StatFs(ctx, file.Ino(h.NodeId), out)

@@ -34,7 +34,8 @@ func (f *FS) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (ui
 		From: from.inode.ino, To: to.inode.ino, FromOff: int64(in.OffIn), ToOff: int64(in.OffOut), Len: int64(min(in.Len, 1<<30)), Mtime: nowNano(),
 	}
 	if c.FromOff < 0 || c.ToOff < 0 || c.ToOff > file.MaxFileBytes-c.Len {
-		return 0, f.req.Status(ctx, dc.Errorf(dc.TooLarge, "copy", to.inode.ino.String(), "offset %d is beyond the limit of %d for a file", in.OffOut, int64(file.MaxFileBytes)))
+		return 0, f.req.Status(ctx, dc.Errorf(dc.TooLarge, "copy", to.inode.ino.String(),
+			"offset %d is beyond the limit of %d for a file", in.OffOut, int64(file.MaxFileBytes)))
 	}
 	if err := from.inode.flush(ctx); err != nil && dc.KindOf(err) != dc.Stale {
 		return 0, f.req.Status(ctx, err)

@@ -9,7 +9,7 @@
 //   - A flush publishes everything written so far in one command: small data inline in the inode, else as new blocks, written first. So the
 //     size never covers data that is not there, and another node sees a prefix of what was written.
 //   - A block that is full is sent before a flush asks for it (early.go). Nobody sees it until one has named it.
-//   - Blocks of other nodes are fetched in chunks, and ahead of sequential readers (cache.go, readers.go).
+//   - Blocks of other nodes are fetched in chunks, and ahead of sequential readers (internal/blocks).
 //   - Data written to an O_APPEND handle waits apart, as the pending tail; where it goes is decided when its command is applied. Each
 //     write(2) stays whole (up to 1 MiB), whoever else appends.
 //
@@ -37,14 +37,56 @@
 // file (stores_locked.go).
 //
 // The leaders judge changes by the policy. What this node answers from memory it judges itself, with their help
-// (permit.go). A request on a handle acts as the handle's opener.
+// (internal/permit). A request on a handle acts as the handle's opener.
 //
 // Open files outlive the daemon. Suspend describes them (suspend.go), or records do after a crash (crash.go), and
 // Resume makes them again without asking any other node (resume.go).
 //
 // mmap works, except, before Linux 6.6, MAP_SHARED on a descriptor that bypasses the pages (cached.go).
 //
-// Lock order: an inode's loading turn, its locking turn, its flush turn, its activity, the locks of kernelcache,
-// then FS.mu or inode.mu, which are never held together and never across an RPC.
-// The service's lock on its claims comes between inode.mu and FS.mu; those of pagecache and twins are taken last.
+// # The parts
+//
+// This package is the core: inodes, handles, and the calls on ordinary files and directories. An FS is one connection
+// of the kernel, and shared is what all connections of a node have in common. write.go and read.go each begin with the
+// path of their call. Everything else is in packages below internal, which cannot see the core's state. parts.go makes
+// them.
+//
+// These parts have a job of their own. Some call the core, through an interface that the file on the right implements:
+//
+//	control    the files in .dc: settings, watches, clones, snapshots and rollback   control.go
+//	snapshots  the read-only trees of snapshots                                      snapshots.go
+//	daemonfs   files by path, for the daemon itself                                  daemon_files.go
+//	images     the images of disks                                                   image.go
+//	quota      the accounts of quotas                                                quota.go
+//	request    the context, the opener and the status of a request                   fs.go
+//	trash      where removed names go
+//	holders    the volumes that tasks hold, which a rollback or a removal must spare
+//	blocks     the caches of blocks, and reading ahead
+//	listing    the offsets of open directories
+//	losses     dropped writes, and the tasks that they end
+//	permit     the policy, for what is answered from memory
+//
+// These decide, and the core acts:
+//
+//	writes       what is buffered, shown, sent or dropped
+//	pagecache    when a kernel's pages must go
+//	kernelcache  which names and attributes a kernel may keep
+//	turns        whose turn it is at a database
+//	unsynced     which blocks an fsync must sync
+//
+// The rest is used by several of them: service, background, extents, fuseattr, marks, twins, dbindex, journal,
+// rollback, mountthread and host. sim has only tests. fs/internal/caller tells what is known about a calling process.
+//
+// # Lock order
+//
+// A turn is a lock that is held across RPCs, and whose wait a context can end. Locks are taken in this order:
+//
+//  1. the space of an image (images);
+//  2. the turn of a quota's account, under which files are published (quota);
+//  3. an inode's loading turn, its locking turn, and its flush turn;
+//  4. its activity, and then the locks of kernelcache;
+//  5. shared.mu, inode.mu or that of a tree of snapshots, which are never held together and never across an RPC;
+//  6. the locks of losses, pagecache, twins, blocks, trash and request, and the other locks of quota.
+//
+// The service's lock on its claims comes between inode.mu and shared.mu.
 package datafs

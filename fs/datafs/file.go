@@ -137,7 +137,9 @@ func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fu
 }
 
 // openAs checks that the caller may open an inode with the bits of access(2) in want, and opens it at the service.
-func (f *FS) openAs(ctx context.Context, in *fuse.InHeader, ino file.Ino, want uint32) (*request.Opener, file.Content, error) {
+func (f *FS) openAs(
+	ctx context.Context, in *fuse.InHeader, ino file.Ino, want uint32,
+) (*request.Opener, file.Content, error) {
 	if err := f.losses.CheckCopy(ino, in.Pid); err != nil && want == fuse.R_OK {
 		return nil, file.Content{}, err
 	}
@@ -232,7 +234,9 @@ func (h *handle) bypasses() bool {
 	return h.appends || !cached && (h.view.guest || !h.writable && h.view.mapsDirect.Load())
 }
 
-func (f *FS) newHandle(number uint64, by *request.Opener, flags uint32, c *file.Content, openedAt time.Duration) *handle {
+func (f *FS) newHandle(
+	number uint64, by *request.Opener, flags uint32, c *file.Content, openedAt time.Duration,
+) *handle {
 	h := &handle{inode: f.acquire(c), number: number, by: by, flags: flags, openedAt: openedAt}
 	h.losses = h.inode.lossesSoFar() // first: it may add a loss
 	h.lossesAdded = f.losses.Count()

@@ -23,7 +23,8 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 		return f.req.Status(ctx, err)
 	}
 	if len(name) > nameMax { // from memory it would be absent
-		return f.req.Status(ctx, dc.Errorf(dc.NameTooLong, "lookup", name, "the name has %d bytes, the limit is %d", len(name), nameMax))
+		return f.req.Status(ctx, dc.Errorf(dc.NameTooLong, "lookup", name,
+			"the name has %d bytes, the limit is %d", len(name), nameMax))
 	}
 	if err := f.rights.PermitSearch(ctx, file.Ino(h.NodeId)); err != nil {
 		return f.req.Status(ctx, err)

@@ -114,7 +114,8 @@ func (n publisher) publishRuns(ctx context.Context) error {
 	}
 	blocks := pack(runs, commit)
 	inline := durable && n.carry(blocks, commit)
-	durable = durable || time.Since(timeOf(mtime)) > unsynced.FreshFor/2 // after an outage; others judge by the write's time
+	// Others judge by the write's time, which can be long ago after an outage.
+	durable = durable || time.Since(timeOf(mtime)) > unsynced.FreshFor/2
 	if !inline {
 		durable = durable || n.syncing && len(blocks) == 1 // many are synced together, afterwards
 		if err := n.upload(ctx, blocks, commit, durable); err != nil {

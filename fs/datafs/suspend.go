@@ -27,7 +27,9 @@ type savedState struct {
 	Snapshots snapshots.Saved               `json:",omitzero"`
 	Stale     map[file.Ino]losses.StaleFile `json:",omitempty"`
 	Flags     map[uint64]uint32             `json:",omitempty"` // see FS.inherited
-	Committed bool                          `json:",omitempty"` // write-back has lost nothing that the handles do not know of
+
+	// Committed says that write-back has lost nothing that the handles do not know of.
+	Committed bool `json:",omitempty"`
 
 	Members map[file.Ino]savedMember `json:",omitempty"`
 }
@@ -128,7 +130,8 @@ func (f *FS) Suspend(ctx context.Context) (json.RawMessage, error) {
 			saved.Handles = append(saved.Handles, s)
 			// After its locks were listed, so that a loss between the two is not missed.
 			if _, err := h.checkLocks(ctx); err != nil {
-				saved.Stale[n.ino] = losses.StaleFile{Below: max(saved.Stale[n.ino].Below, sequenceOf(s.Number)+1), Cause: losses.StaleLocks}
+				below := max(saved.Stale[n.ino].Below, sequenceOf(s.Number)+1)
+				saved.Stale[n.ino] = losses.StaleFile{Below: below, Cause: losses.StaleLocks}
 			}
 		}
 	}

@@ -127,7 +127,8 @@ func (c *Cache) localRecord(p part) (record file.BlockID, off int64, ok bool) {
 	return record, 0, false
 }
 
-// readBlocks puts what extents have of [off, off+len(dst)) into dst. It calls begun when all that it needs is on its way.
+// readBlocks puts what extents have of [off, off+len(dst)) into dst. It calls begun when all that it needs is on its
+// way.
 func (c *Cache) readBlocks(
 	ctx context.Context, src *Source, extents []file.Extent, off int64, dst []byte, begun func(),
 ) error {
@@ -227,7 +228,8 @@ func (c *Cache) rangeOf(p part, more bool) (from, to int64) {
 	return from, to
 }
 
-// readAhead has [from, to) of a file fetched, or read from this node's disk, as far as its content is known and the bounds allow, and tells how far that is.
+// readAhead has [from, to) of a file fetched, or read from this node's disk, as far as its content is known and the
+// bounds allow, and tells how far that is.
 func (c *Cache) readAhead(ctx context.Context, src *Source, content *file.Content, from, to int64) int64 {
 	to = min(to, content.To)
 	var local []part

@@ -10,11 +10,13 @@ const (
 	maxReaders = 4            // followed in one file
 	windowFrom = 128 * dc.KiB // read in order before anything is read ahead
 	maxWindow  = 16 * dc.MiB
-	// disorder is how far a read may be from where the last ended: the kernel has several under way, which overtake each other.
+	// disorder is how far a read may be from where the last ended: the kernel has several under way, which overtake
+	// each other.
 	disorder = 1 * dc.MiB
 )
 
-// Readers tells sequential readers of a file from others, by where they read: the kernel's own reads belong to no handle in particular.
+// Readers tells sequential readers of a file from others, by where they read: the kernel's own reads belong to no
+// handle in particular.
 type Readers struct {
 	mu    sync.Mutex
 	all   [maxReaders]reader
@@ -35,7 +37,8 @@ type window struct {
 	read     uint64
 }
 
-// follow takes in a read of [off, end). Twice as much is read ahead as has been read in order, so that who stops has wasted little.
+// follow takes in a read of [off, end). Twice as much is read ahead as has been read in order, so that who stops has
+// wasted little.
 func (rs *Readers) follow(off, end int64) window {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()

@@ -35,7 +35,8 @@ func (f *Files) cloneTree(ctx context.Context, dir file.Ino, args []string) erro
 	if err := f.core.PublishAll(bounded); err != nil {
 		return err
 	}
-	first, err := f.cfg.Quotas.ReserveIn(bounded, dir, file.Amount{Files: 1}) // a full quota refuses before anything is copied
+	// A full quota refuses before anything is copied.
+	first, err := f.cfg.Quotas.ReserveIn(bounded, dir, file.Amount{Files: 1})
 	first.Release()
 	if err != nil {
 		return err

@@ -12,7 +12,8 @@ import (
 	"missingos/srv/dc/file"
 )
 
-// A ctlFile acts for who opened it, not for who writes: anybody may open it, and could make it the standard error of a set-uid program.
+// A ctlFile acts for who opened it, not for who writes: anybody may open it, and could make it the standard error of a
+// set-uid program.
 type ctlFile struct {
 	synth.Node
 	files *Files
@@ -23,7 +24,8 @@ type ctlFile struct {
 // Parallel keeps a long clone from holding up the other users of the file in the kernel.
 func (ctlFile) Parallel() bool { return true }
 
-// Open refuses a user 0 who is not all that the machine takes it for. Elsewhere the kernel checks first; of the names in a tree it never hears.
+// Open refuses a user 0 who is not all that the machine takes it for. Elsewhere the kernel checks first; of the names
+// in a tree it never hears.
 func (c ctlFile) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 	who := c.files.opener(synth.WithGroups(ctx)) // a task on the host that acts as a user brings no groups
 	if who.UID == 0 && flags&unix.O_ACCMODE != unix.O_RDONLY && !synth.Reopened(ctx) && !synth.Privileged(ctx) {

@@ -100,19 +100,22 @@ func (f *Files) Dir(dir file.Ino) synth.Dir {
 		{Name: "pieces", Node: whereDir{synth.Static(key + "/pieces"), f, dir, "pieces", pieceList}, Hidden: true},
 	}
 	if dir == file.Root {
-		children = append(children, synth.Named{Name: "locks", Node: synth.Value("data/.dc/locks", synth.ValueSpec{Read: f.listLocks})})
+		locks := synth.Value("data/.dc/locks", synth.ValueSpec{Read: f.listLocks})
+		children = append(children, synth.Named{Name: "locks", Node: locks})
 		children = append(children, synth.StatusFiles("stat", "data/.dc/stat", f.sums)...)
 		children = append(children, synth.StatusFiles("writeback", "data/.dc/writeback", f.writebackStats)...)
 	} else {
-		children = append(children, synth.Named{Name: "stat", Node: f.tallyFile(key+"/stat", dir, synth.StatusText)})
-		children = append(children, synth.Named{Name: "stat.json", Node: f.tallyFile(key+"/stat.json", dir, synth.StatusJSON)})
+		children = append(children,
+			synth.Named{Name: "stat", Node: f.tallyFile(key+"/stat", dir, synth.StatusText)},
+			synth.Named{Name: "stat.json", Node: f.tallyFile(key+"/stat.json", dir, synth.StatusJSON)})
 	}
 	children = append(children, f.cacheFiles(key, dir == file.Root)...)
 	link := trashLink{key + "/" + TrashName, f, dir}
 	return controlDir{synth.Static(key, append(children, synth.Named{Name: TrashName, Node: link})...), link}
 }
 
-// caller is the principal of a call to a control file, with its groups, which the kernel does not tell. A task has brought its own.
+// caller is the principal of a call to a control file, with its groups, which the kernel does not tell. A task has
+// brought its own.
 func (f *Files) caller(ctx context.Context) dc.Principal {
 	p, _ := dc.PrincipalOf(ctx)
 	if p.UID != 0 && p.Job == "" && p.Groups == nil {

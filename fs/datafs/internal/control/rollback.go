@@ -45,7 +45,8 @@ func (f *Files) rollBack(ctx context.Context, dir file.Ino, args []string) error
 //  2. Plan the changes by comparing the two, and find room for them in the quotas. A failure here changes nothing.
 //  3. Apply the plan, and make the changes durable.
 func (f *Files) restoreSnapshot(
-	ctx context.Context, snapshots service.Snapshotter, cloner service.TreeCloner, old file.Snapshot, progress *rollback.Progress,
+	ctx context.Context, snapshots service.Snapshotter, cloner service.TreeCloner,
+	old file.Snapshot, progress *rollback.Progress,
 ) error {
 	dir, name := old.Root, old.Name
 	undo, err := f.takeUndoSnapshot(ctx, snapshots, dir)
@@ -93,7 +94,9 @@ func (f *Files) checkQuotasBelow(ctx context.Context, growth map[file.Ino]file.A
 }
 
 // takeUndoSnapshot keeps the present state of a directory, under a name that sorts after those of earlier rollbacks.
-func (f *Files) takeUndoSnapshot(ctx context.Context, snapshots service.Snapshotter, dir file.Ino) (file.Snapshot, error) {
+func (f *Files) takeUndoSnapshot(
+	ctx context.Context, snapshots service.Snapshotter, dir file.Ino,
+) (file.Snapshot, error) {
 	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
 	defer cancel()
 	if err := f.core.PublishAll(ctx); err != nil {

@@ -27,7 +27,8 @@ func (f *Files) sums(ctx context.Context) ([]synth.Pair, error) {
 
 var oneColumn = strings.NewReplacer("\t", "%09", "\n", "%0A")
 
-// listLocks gives a line a lock. Columns, by tabs: path, held or waiting, exclusive or shared, node, pid, flock or fcntl, bytes, inode.
+// listLocks gives a line a lock. Columns, by tabs: path, held or waiting, exclusive or shared, node, pid, flock or
+// fcntl, bytes, inode.
 func (f *Files) listLocks(ctx context.Context) ([]byte, error) {
 	all, err := f.cfg.Node.Locks(dc.WithPrincipal(ctx, f.caller(ctx)))
 	if err != nil {
@@ -51,7 +52,8 @@ func (f *Files) listLocks(ctx context.Context) ([]byte, error) {
 		if l.End != file.LockEnd {
 			end = strconv.FormatUint(l.End, 10)
 		}
-		fmt.Fprintf(&b, "%s\t%s\t%s\t%s\t%d\t%s\t%d-%s\t%d\n", cmp.Or(oneColumn.Replace(l.Path), "?"), state, mode, l.Node, l.PID, call, l.Start, end, uint64(l.Ino))
+		fmt.Fprintf(&b, "%s\t%s\t%s\t%s\t%d\t%s\t%d-%s\t%d\n",
+			cmp.Or(oneColumn.Replace(l.Path), "?"), state, mode, l.Node, l.PID, call, l.Start, end, uint64(l.Ino))
 	}
 	return b.Bytes(), nil
 }

@@ -11,8 +11,8 @@ import (
 	"missingos/srv/dc/file"
 )
 
-// tallyFile is the .dc/stat of a directory below the root, in one of its two forms. It is a stream: it may take longer than an operation
-// may, and a value would be made for each look at its size. It counts for who opened it.
+// tallyFile is the .dc/stat of a directory below the root, in one of its two forms. It is a stream: it may take longer
+// than an operation may, and a value would be made for each look at its size. It counts for who opened it.
 func (f *Files) tallyFile(key string, dir file.Ino, form func([]synth.Pair) []byte) synth.File {
 	open := func(ctx context.Context, flags uint32) (synth.Source, error) {
 		if flags&unix.O_ACCMODE != unix.O_RDONLY {
@@ -78,7 +78,8 @@ type quotaTallier struct {
 func (q *quotaTallier) Run(ctx context.Context) (_ file.Tally, err error) {
 	bounded, cancel := context.WithTimeout(ctx, dc.OpTimeout)
 	defer cancel()
-	if err := q.files.cfg.Rights.Permit(bounded, file.Access{Ino: q.dir, Name: ".", Want: file.MayRead, Subtree: true}); err != nil {
+	want := file.Access{Ino: q.dir, Name: ".", Want: file.MayRead, Subtree: true}
+	if err := q.files.cfg.Rights.Permit(bounded, want); err != nil {
 		return file.Tally{}, err
 	}
 	if q.usage, err = q.files.cfg.Quotas.Usage(bounded, q.dir); err != nil {

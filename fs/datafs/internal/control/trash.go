@@ -23,7 +23,8 @@ func (l trashLink) Attr(ctx context.Context) (synth.Attr, error) {
 	up := 0
 	stat := func(ino file.Ino) (file.Attr, error) { return l.files.cfg.Node.StatAbove(ctx, ino) }
 	for a, err := range file.Climb(l.dir, stat) {
-		switch up++; {
+		up++
+		switch {
 		case err != nil:
 			return synth.Attr{}, err
 		case a.Ino == l.dir && a.Trash != 0: // for the listing; its lookups do not come here

@@ -72,7 +72,8 @@ func (f *Files) startWatch(ctx context.Context, dir file.Ino, plain bool) (file.
 	if watcher == nil {
 		return nil, dc.Errorf(dc.Unsupported, "open", ".dc/watch", "the service reports no changes")
 	}
-	if err := cmp.Or(f.cfg.Rights.Admit(ctx), f.cfg.Rights.Permit(ctx, file.Access{Ino: dir, Want: file.MayRead})); err != nil {
+	want := file.Access{Ino: dir, Want: file.MayRead}
+	if err := cmp.Or(f.cfg.Rights.Admit(ctx), f.cfg.Rights.Permit(ctx, want)); err != nil {
 		return nil, err
 	}
 	w, err := watcher.Watch(ctx, dir, plain)

@@ -25,7 +25,8 @@ type whereDir struct {
 
 func (w whereDir) Lookup(ctx context.Context, name string) (synth.Node, error) {
 	ctx = dc.WithPrincipal(ctx, w.files.caller(ctx))
-	if err := cmp.Or(w.files.cfg.Rights.Admit(ctx), w.files.cfg.Rights.Permit(ctx, file.Access{Ino: w.dir, Name: "."})); err != nil {
+	want := file.Access{Ino: w.dir, Name: "."}
+	if err := cmp.Or(w.files.cfg.Rights.Admit(ctx), w.files.cfg.Rights.Permit(ctx, want)); err != nil {
 		return nil, err
 	}
 	a, err := w.files.cfg.Node.Lookup(ctx, w.dir, name)

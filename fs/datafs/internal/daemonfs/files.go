@@ -77,7 +77,8 @@ func (f Files) ensure(ctx context.Context, name string, mode uint32) (file.Attr,
 	if a, err = f.ensure(ctx, pathname.Dir(name), file.Dir|0o700); err != nil {
 		return a, err
 	}
-	if a, _, err = f.cfg.Node.Make(ctx, file.Make{Dir: a.Ino, Name: path.Base(name), Mode: mode, Exclusive: true}); errors.Is(err, dc.Exists) {
+	create := file.Make{Dir: a.Ino, Name: path.Base(name), Mode: mode, Exclusive: true}
+	if a, _, err = f.cfg.Node.Make(ctx, create); errors.Is(err, dc.Exists) {
 		return f.Stat(ctx, name)
 	}
 	return a, err
@@ -196,7 +197,8 @@ func (f Files) RemoveTree(ctx context.Context, name string) error {
 	return err
 }
 
-// Holders gives the nodes that hold the beginning of a file, or of the first files of a directory, those with most of it first.
+// Holders gives the nodes that hold the beginning of a file, or of the first files of a directory, those with most of
+// it first.
 func (f Files) Holders(ctx context.Context, name string) ([]dc.NodeID, error) {
 	a, err := f.Stat(ctx, name)
 	entries := []file.Entry{{Attr: a}}
@@ -219,5 +221,6 @@ func (f Files) Holders(ctx context.Context, name string) ([]dc.NodeID, error) {
 			}
 		}
 	}
-	return slices.SortedFunc(maps.Keys(held), func(a, b dc.NodeID) int { return cmp.Or(cmp.Compare(held[b], held[a]), cmp.Compare(a, b)) }), err
+	mostFirst := func(a, b dc.NodeID) int { return cmp.Or(cmp.Compare(held[b], held[a]), cmp.Compare(a, b)) }
+	return slices.SortedFunc(maps.Keys(held), mostFirst), err
 }

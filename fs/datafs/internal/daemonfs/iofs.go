@@ -93,7 +93,8 @@ func (i ioInfo) IsDir() bool        { return i.attr.IsDir() }
 func (i ioInfo) Sys() any           { return i.attr }
 
 func (i ioInfo) Mode() fs.FileMode {
-	kind, ok := map[uint32]fs.FileMode{file.Regular: 0, file.Dir: fs.ModeDir, file.Symlink: fs.ModeSymlink}[i.attr.Mode&file.TypeMask]
+	kinds := map[uint32]fs.FileMode{file.Regular: 0, file.Dir: fs.ModeDir, file.Symlink: fs.ModeSymlink}
+	kind, ok := kinds[i.attr.Mode&file.TypeMask]
 	if !ok {
 		kind = fs.ModeIrregular
 	}

@@ -81,7 +81,9 @@ func (f Files) volume(ctx context.Context, s work.Source) (*work.Volume, error) 
 	if err := cmp.Or(checkVolumeNames(found.names), found.checkRoot(ctx, 0), f.checkSource(ctx, s, found)); err != nil {
 		return nil, err
 	}
-	v := &work.Volume{Ino: uint64(a.Ino), Dir: a.IsDir(), Path: []byte(path.Join(service.UsualPath, path.Join(found.names...)))}
+	v := &work.Volume{
+		Ino: uint64(a.Ino), Dir: a.IsDir(), Path: []byte(path.Join(service.UsualPath, path.Join(found.names...))),
+	}
 	for _, dir := range found.attrs[:len(found.attrs)-1] {
 		v.Above = append(v.Above, uint64(dir.Ino))
 	}
@@ -135,7 +137,8 @@ func (p realPath) checkRoot(ctx context.Context, last uint32) error {
 			has >>= 3
 		}
 		if has&want != want {
-			return dc.Errorf(dc.Denied, "", "", "a task of uid 0 may not use %s/%s", service.UsualPath, path.Join(p.names[:i+1]...))
+			return dc.Errorf(dc.Denied, "", "", "a task of uid 0 may not use %s/%s",
+				service.UsualPath, path.Join(p.names[:i+1]...))
 		}
 	}
 	return nil
@@ -189,7 +192,8 @@ func (f Files) makeDirs(ctx context.Context, name string) (file.Ino, error) {
 	if err != nil || len(found.attrs) == 0 {
 		return file.Root, err
 	}
-	return found.attrs[len(found.attrs)-1].Ino, cmp.Or(checkVolumeNames(found.names), found.checkRoot(ctx, fuse.W_OK|fuse.X_OK))
+	err = cmp.Or(checkVolumeNames(found.names), found.checkRoot(ctx, fuse.W_OK|fuse.X_OK))
+	return found.attrs[len(found.attrs)-1].Ino, err
 }
 
 func (f Files) makeDir(ctx context.Context, dir file.Ino, name string) (file.Attr, error) {

@@ -1,3 +1,3 @@
-// Package fuseattr converts attributes between the cluster's form and the kernel's: times, sizes, extended attributes, and
-// the owners of files in tasks that have a range of ids. It keeps no state.
+// Package fuseattr converts attributes between the cluster's form and the kernel's: times, sizes, extended attributes,
+// and the owners of files in tasks that have a range of ids. It keeps no state.
 package fuseattr

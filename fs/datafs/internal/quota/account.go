@@ -103,7 +103,9 @@ func (q *Accounts) accountOf(dir file.Ino) *account {
 
 // reserve finds room for a change of the inode near in each of some quotas, or returns dc.OverQuota. It may publish
 // files, so the caller has no inode's turn.
-func (q *Accounts) reserve(ctx context.Context, near file.Ino, dirs []file.Ino, need file.Amount) (r Reservation, _ error) {
+func (q *Accounts) reserve(
+	ctx context.Context, near file.Ino, dirs []file.Ino, need file.Amount,
+) (r Reservation, _ error) {
 	if need == (file.Amount{}) {
 		return nil, nil
 	}

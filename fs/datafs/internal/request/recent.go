@@ -14,11 +14,12 @@ const (
 	groupsFor   = time.Second
 )
 
-// Recent keeps, for a moment, what each thread looked up last. The kernel follows a LOOKUP by a GETATTR of the same inode, to
-// check permissions with attributes it may not cache; answering that from the LOOKUP halves the questions a path costs. The entry is used
-// once, by the thread's very next request, so nothing that an application can tell apart from one call is ever stale. The questions for access control lists that
-// follow are answered likewise where there are none.
-// That is for kernels that are promised nothing, and so ask in every call. It also keeps the supplementary groups of processes, for a second.
+// Recent keeps, for a moment, what each thread looked up last. The kernel follows a LOOKUP by a GETATTR of the same
+// inode, to check permissions with attributes it may not cache; answering that from the LOOKUP halves the questions a
+// path costs. The entry is used once, by the thread's very next request, so nothing that an application can tell apart
+// from one call is ever stale. The questions for access control lists that follow are answered likewise where there are
+// none. That is for kernels that are promised nothing, and so ask in every call. It also keeps the supplementary groups
+// of processes, for a second.
 type Recent struct {
 	slots [recentSlots]recentSlot
 }
@@ -55,8 +56,8 @@ func (r *Recent) Answered(thread uint32, a file.Attr) {
 	r.Take(thread, a.Ino)
 }
 
-// Plain tells that ino, which the thread's last request looked up or asked for just now, has no access control lists and no attributes: what the kernel asks
-// within the same call to check permissions.
+// Plain tells that ino, which the thread's last request looked up or asked for just now, has no access control lists
+// and no attributes: what the kernel asks within the same call to check permissions.
 func (r *Recent) Plain(thread uint32, ino file.Ino) (noACL, noXattr bool) {
 	s := r.slot(thread)
 	s.mu.Lock()

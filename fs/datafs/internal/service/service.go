@@ -18,7 +18,9 @@ type Names interface {
 	Link(ctx context.Context, ino, dir file.Ino, name string) (file.Attr, error)
 	Unlink(ctx context.Context, dir file.Ino, name string, rmdir bool) (gone file.Ino, err error)
 	RemoveTree(ctx context.Context, dir file.Ino, name string) (gone file.Ino, err error)
-	Rename(ctx context.Context, dir file.Ino, name string, newDir file.Ino, newName string, flags uint32) (gone file.Ino, err error)
+	Rename(
+		ctx context.Context, dir file.Ino, name string, newDir file.Ino, newName string, flags uint32,
+	) (gone file.Ino, err error)
 	SetAttr(ctx context.Context, ino file.Ino, a file.SetAttr) (file.Attr, error)
 	Xattr(ctx context.Context, ino file.Ino, name string) ([]byte, error)
 	Xattrs(ctx context.Context, ino file.Ino) ([]string, error)

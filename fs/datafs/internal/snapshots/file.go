@@ -32,14 +32,16 @@ func (s *Tree) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) 
 	}
 	return s.on(cancel, &in.InHeader, func(ctx context.Context, n *snapshotNode) (err error) {
 		h := &snapshotHandle{snapshotFile: n.snapshotFile, reader: s.service.InSnapshot(n.snapshot)}
-		if h.by, err = s.cfg.Requests.NewOpener(ctx, &in.InHeader, n.access(file.Rights(request.Access(in.Flags)))); err != nil {
+		want := n.access(file.Rights(request.Access(in.Flags)))
+		if h.by, err = s.cfg.Requests.NewOpener(ctx, &in.InHeader, want); err != nil {
 			return err
 		}
 		if _, err := h.contentAt(ctx, 0); err != nil {
 			return err
 		}
 		out.Fh, out.OpenFlags = s.cfg.Core.NextHandle(), fuse.FOPEN_KEEP_CACHE|fuse.FOPEN_NOFLUSH
-		if in.Flags&request.OpenExec == 0 && s.cfg.Core.MapsDirect() { // so that every read is checked, as for a live file
+		// Every read is to be checked, as for a live file.
+		if in.Flags&request.OpenExec == 0 && s.cfg.Core.MapsDirect() {
 			out.OpenFlags |= fuse.FOPEN_DIRECT_IO
 		}
 		s.mu.Lock()
