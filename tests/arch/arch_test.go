@@ -28,12 +28,15 @@ type pkg struct {
 	TestImports  []string
 	XTestImports []string
 	GoFiles      []string
+
+	IgnoredGoFiles []string // for other builds
 }
 
 // packages lists the module's packages as the go command sees them.
 func packages(t *testing.T) []pkg {
 	t.Helper()
-	cmd := exec.Command("go", "list", "-json=ImportPath,Dir,Imports,TestImports,XTestImports,GoFiles", "./...")
+	const fields = "-json=ImportPath,Dir,Imports,TestImports,XTestImports,GoFiles,IgnoredGoFiles"
+	cmd := exec.Command("go", "list", fields, "./...")
 	cmd.Dir = "../.."
 	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
@@ -74,6 +77,11 @@ var libraries = []struct {
 	{"github.com/hashicorp/raft", []string{"consensus", "tests"}, "agreement is consensus' alone: other rooms see commands and leaders"},
 	{"github.com/dgraph-io/badger", []string{"storage", "tests"}, "the disk is storage's alone"},
 	{"google.golang.org/grpc", []string{"srv", "consensus/transport", "ctl", "tests"}, "transport lives in srv and consensus/transport"},
+	{
+		"github.com/moby/sys/mountinfo",
+		[]string{"fs/internal/caller", "scheduler/driver", "tests"},
+		"it reads /proc/PID, and refuses a table for one long line: ask caller or mounttable",
+	},
 	{"github.com/prometheus/procfs", []string{"srv", "tests"}, "fs asks fs/internal/caller, which dc-shim links too"},
 	{"github.com/prometheus", []string{"srv", "tests"}, "metrics are gathered by the node and its trees"},
 	{

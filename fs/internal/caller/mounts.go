@@ -38,11 +38,25 @@ func OtherMounts() (all []*Mount) {
 	return all
 }
 
-// parseMounts gives the library one line at a time, since it refuses a whole table for one line that is malformed or
-// too long. What makes a line that long is its last field, such as the layers of an overlay, so that is cut off.
-func parseMounts(text []byte) (table []*Mount) {
+// maxFieldBytes has room for any path that a system call takes, also with escapes. A line's root, mount point and
+// source together stay below the library's limit of 64 KiB.
+const maxFieldBytes = 20 << 10
+
+// parseMounts falls back to one line at a time, since the library refuses a whole table for one line that is malformed
+// or too long. Long fields, such as the layers of an overlay, are then cut.
+func parseMounts(text []byte) []*Mount {
+	table, err := mountinfo.GetMountsFromReader(bytes.NewReader(text), nil)
+	if err == nil {
+		return table
+	}
+	table = nil
 	for line := range bytes.Lines(text) {
-		line = line[:min(len(line), bufio.MaxScanTokenSize-1)]
+		fields := bytes.Split(line, []byte(" "))
+		for i, field := range fields {
+			fields[i] = field[:min(len(field), maxFieldBytes)]
+		}
+		line = bytes.Join(fields, []byte(" "))
+		line = line[:min(len(line), bufio.MaxScanTokenSize-1)] // which leaves out only options
 		mount, _ := mountinfo.GetMountsFromReader(bytes.NewReader(line), nil)
 		table = append(table, mount...)
 	}

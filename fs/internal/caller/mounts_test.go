@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"golang.org/x/sys/unix"
 )
 
 func TestOddLinesDoNotSpoilAMountTable(t *testing.T) {
@@ -43,4 +44,12 @@ func FuzzParseMounts(f *testing.F) {
 			t.Errorf("the mount after %q is lost", before)
 		}
 	})
+}
+
+func TestAMountWithVeryLongPathsStaysInTheTable(t *testing.T) {
+	long := strings.Repeat(`/a\040b`, 10_000)
+	table := parseMounts([]byte("1 0 0:50 " + long + " " + long + " rw - fuse.dc dc rw," + long + "\n"))
+	if len(table) != 1 || table[0].FSType != "fuse.dc" || len(table[0].Mountpoint) < unix.PathMax {
+		t.Errorf("got %d mounts, want one of fuse.dc with a path that is too long for any system call", len(table))
+	}
 }

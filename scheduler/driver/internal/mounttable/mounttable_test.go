@@ -3,6 +3,8 @@ package mounttable
 import (
 	"strings"
 	"testing"
+
+	"golang.org/x/sys/unix"
 )
 
 func FuzzNoLineHidesAnother(f *testing.F) {
@@ -15,4 +17,12 @@ func FuzzNoLineHidesAnother(f *testing.F) {
 			t.Errorf("an overlay of %d layers after %q is lost", layers, before)
 		}
 	})
+}
+
+func TestAMountWithVeryLongPathsStaysInTheTable(t *testing.T) {
+	long := strings.Repeat(`/a\040b`, 10_000)
+	table := parse([]byte("1 0 0:50 " + long + " " + long + " rw - fuse.dc dc rw," + long + "\n"))
+	if len(table) != 1 || table[0].FSType != "fuse.dc" || len(table[0].Mountpoint) < unix.PathMax {
+		t.Errorf("got %d mounts, want one of fuse.dc with a path that is too long for any system call", len(table))
+	}
 }
