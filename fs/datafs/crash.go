@@ -25,7 +25,7 @@ const (
 	recordedPages // the kernel has read pages through it
 )
 
-// handleCrash is what a handle has prepared for a crash. It is changed under FS.mu.
+// handleCrash is what a handle has prepared for a crash. It is changed under shared.mu.
 type handleCrash struct {
 	recorded atomic.Uint32
 	tied     atomic.Bool                 // it has been locked or fenced

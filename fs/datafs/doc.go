@@ -46,10 +46,10 @@
 //
 // # The parts
 //
-// This package is the core: inodes, handles, and the calls on ordinary files and directories. An FS is one connection
-// of the kernel, and shared is what all connections of a node have in common. write.go and read.go each begin with the
-// path of their call. Everything else is in packages below internal, which cannot see the core's state. parts.go makes
-// them.
+// This package is the core: inodes, handles, the calls on ordinary files and directories, and their claims, locks,
+// pages and databases. An FS is one connection of the kernel, and shared is what all connections of a node have in
+// common. write.go and read.go each begin with the path of their call. The parts are packages below internal, which
+// cannot see the core's state. parts.go makes them.
 //
 // These parts have a job of their own. Some call the core, through an interface that the file on the right implements:
 //
@@ -74,7 +74,7 @@
 //	turns        whose turn it is at a database
 //	unsynced     which blocks an fsync must sync
 //
-// The rest is used by several of them: service, background, extents, fuseattr, marks, twins, dbindex, journal,
+// The rest serves the core or those parts: service, background, extents, fuseattr, marks, twins, dbindex, journal,
 // rollback, mountthread and host. sim has only tests. fs/internal/caller tells what is known about a calling process.
 //
 // # Lock order
@@ -86,7 +86,10 @@
 //  3. an inode's loading turn, its locking turn, and its flush turn;
 //  4. its activity, and then the locks of kernelcache;
 //  5. shared.mu, inode.mu or that of a tree of snapshots, which are never held together and never across an RPC;
-//  6. the locks of losses, pagecache, twins, blocks, trash and request, and the other locks of quota.
+//  6. the locks of losses, pagecache, twins, blocks, trash and request, and the other locks of quota;
+//  7. the lock of background.
 //
 // The service's lock on its claims comes between inode.mu and shared.mu.
+// A member's step and an inode's noting are held while files are published, and so come before the flush turn. An
+// inode's reserving, FS.reviving and the lock of an open directory come before those of 5.
 package datafs

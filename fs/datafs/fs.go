@@ -247,16 +247,18 @@ func (f *FS) report(ctx context.Context) {
 }
 
 // origin is the request.Origin of a connection.
-type origin struct{ *FS }
+type origin struct{ fs *FS }
 
-func (f origin) Visit(ctx context.Context, h *fuse.InHeader) context.Context {
+func (o origin) Visit(ctx context.Context, h *fuse.InHeader) context.Context {
+	f := o.fs
 	if f.cfg.Worker && !f.guest {
 		return f.walker.visit(ctx, h)
 	}
 	return ctx
 }
 
-func (f origin) Prepare(ctx context.Context, h *fuse.InHeader) context.Context {
+func (o origin) Prepare(ctx context.Context, h *fuse.InHeader) context.Context {
+	f := o.fs
 	f.awaitTasks()
 	if f.keeps.Load() {
 		f.kernel.Heard(h)

@@ -21,7 +21,7 @@ func (s *shared) open(ino file.Ino) *inode {
 	return s.inodes[ino]
 }
 
-// openInodes lists those.
+// openInodes lists the files that are open on this node.
 func (s *shared) openInodes() []*inode {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -144,7 +144,7 @@ func (n *inode) readSoon(ctx context.Context, off int64, dst []byte) error {
 	return err
 }
 
-// checkTaskPages finds out what the pages of t may lack, given its inheritedVersion. The file has just been refreshed.
+// checkTaskPages finds out what the pages of t may lack, given its InheritedVersion. The file has just been refreshed.
 func (n *inode) checkTaskPages(ctx context.Context, t *losses.Task, paged uint32) (_ *twins.Doubt, err error) {
 	n.mu.Lock()
 	version := n.last.Version

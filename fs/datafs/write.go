@@ -22,15 +22,16 @@ import (
 // The bytes are then in the file's writes.File, and this node reads them from there. publish.go sends them on.
 
 // Write implements fuse.RawFileSystem. It takes the bytes of a write(2), or pages that a mapping has stored to.
-func (f *FS) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (written uint32, _ fuse.Status) {
-	// Stores were acknowledged long ago, and the kernel sends them only once. So from here on a crash loses them.
+func (f *FS) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (written uint32, st fuse.Status) {
+	// Stores were acknowledged long ago, and the kernel sends them only once. The mark tells the next daemon if a
+	// crash loses them.
 	stores, asked, task := in.WriteFlags&fuse.WRITE_CACHE != 0, len(data), f.task.Load()
 	if stores {
 		slot, _ := f.losses.MarkDirty(task, file.Ino(in.NodeId))
 		defer f.losses.Unmark(slot)
 	}
 	defer func() {
-		if int(written) < asked {
+		if int(written) < asked && (written > 0 || !st.Ok()) { // not after a panic, which may have left a lock held
 			f.afterShortWrite(in, task)
 		}
 	}()

@@ -49,7 +49,7 @@ func (h *handle) buffer(ctx context.Context, at placement, prepare func() ([]byt
 		Task:   h.task, Silent: h.view == nil, Epoch: h.losses, Off: at.off, Append: at.appending,
 	}
 	for {
-		// 1. Its locks, its task's lease and its tree with write-back hold, and it has heard of its lost writes.
+		// 1. The writer must still have its locks, its lease and its tree with write-back, and know of its lost writes.
 		guarded, err := h.guard(ctx)
 		if err != nil {
 			return err

@@ -25,8 +25,8 @@ var (
 	// savingFunction matches the generic functions whose type argument is one.
 	savingFunction = regexp.MustCompile(`/(handover\.\w+|synth\.(Resumed|At)|jobfs\.stream)$`)
 	// In talkingPackage, whatever a decodingFunction reads comes from an earlier daemon, a keeper or a shim.
-	talkingPackage = regexp.MustCompile(`^missingos/(fs(/(synth|datafs|keeper|internal/selfcall))?|` +
-		`scheduler/driver(/(shim|proxy|network|mapreduce))?)$`)
+	talkingPackage = regexp.MustCompile(`^missingos/(fs(/(synth|datafs(/internal/\w+)?|keeper|` +
+		`internal/selfcall))?|scheduler/driver(/(shim|proxy|network|mapreduce))?)$`)
 	decodingFunction = regexp.MustCompile(`(json\.Unmarshal|json\.Decoder\)\.Decode|shim\.Conn\)\.Receive|\.readJSON)$`)
 )
 

@@ -2,5 +2,6 @@
 // its store. Of others a [Cache] fetches chunks, several at a time and ahead of sequential readers, and keeps the
 // latest in memory and more on disk. Blocks never change, so nothing in it is ever stale.
 //
-// Its two locks, of the chunks and of a file's [Readers], are taken last, and never together.
+// Its two locks, of the chunks and of a file's [Readers], are never held together. Only the lock of package
+// background is taken under them.
 package blocks

@@ -95,7 +95,7 @@ func (f *Files) Dir(dir file.Ino) synth.Dir {
 		{Name: "ctl", Node: ctlFile{f.ctl(key+"/ctl", dir, dc.Principal{}), f, dir, f.ctl}},
 		{Name: "create", Node: ctlFile{f.creator(key+"/create", dir, dc.Principal{}), f, dir, f.creator}, Hidden: true},
 		{Name: "watch", Node: f.watchFile(key+"/watch", dir)},
-		{Name: SnapshotsName, Node: synth.Static(key + "/" + SnapshotsName)}, // to be listed
+		{Name: SnapshotsName, Node: synth.Static(key + "/" + SnapshotsName)}, // only to be listed
 		{Name: "where", Node: whereDir{synth.Static(key + "/where"), f, dir, "where", nodeList}},
 		{Name: "pieces", Node: whereDir{synth.Static(key + "/pieces"), f, dir, "pieces", pieceList}, Hidden: true},
 	}

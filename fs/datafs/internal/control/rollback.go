@@ -68,7 +68,8 @@ func (f *Files) restoreSnapshot(
 		_ = snapshots.DropSnapshot(ctx, dir, undo.Name) // one that stays does no harm
 		return dc.Errorf(dc.KindOf(err), "rollback", name, "nothing was changed: %w", err)
 	}
-	if err = plan.Apply(ctx, liveTree{f.cfg.Node, cloner, f}); err == nil {
+	err = plan.Apply(ctx, liveTree{f.cfg.Node, cloner, f})
+	if err == nil {
 		bounded, cancel := context.WithTimeout(ctx, dc.OpTimeout)
 		defer cancel()
 		err = f.core.SyncDeferred(bounded, dir)

@@ -73,7 +73,8 @@ func parseCode(args []string) (file.Settings, error) {
 	code, err := file.ParseCode(args[0])
 	after := file.DefaultCodeAge
 	if err == nil && len(args) == 3 {
-		if after, err = units.ParseDuration(args[2]); err != nil || after != 0 {
+		after, err = units.ParseDuration(args[2])
+		if err != nil || after != 0 {
 			after, err = synth.Age(args[2], file.MaxSettingAge)
 		}
 	}

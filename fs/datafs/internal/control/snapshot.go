@@ -68,7 +68,8 @@ func (f *Files) snapshotArgs(args []string) (_ service.Snapshotter, name string,
 	if snapshots == nil {
 		return nil, "", dc.Errorf(dc.Unsupported, "snapshot", "", "the service has no snapshots")
 	}
-	if name, err = oneName(args); err == nil && file.HiddenSnapshot(name) {
+	name, err = oneName(args)
+	if err == nil && file.HiddenSnapshot(name) {
 		err = dc.Errorf(dc.Invalid, "", name, "a name cannot contain '/'")
 	}
 	return snapshots, name, err

@@ -20,7 +20,8 @@ func (f Files) DiskImage(ctx context.Context, dir file.Ino) (file.Attr, error) {
 	}
 	a, err := f.cfg.Node.Lookup(ctx, dir, file.DiskImage)
 	if errors.Is(err, dc.NotFound) {
-		if a, err = f.makeDiskImage(ctx, dir); errors.Is(err, dc.Exists) {
+		a, err = f.makeDiskImage(ctx, dir)
+		if errors.Is(err, dc.Exists) {
 			a, err = f.cfg.Node.Lookup(ctx, dir, file.DiskImage)
 		}
 	}

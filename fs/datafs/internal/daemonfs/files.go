@@ -78,7 +78,8 @@ func (f Files) ensure(ctx context.Context, name string, mode uint32) (file.Attr,
 		return a, err
 	}
 	create := file.Make{Dir: a.Ino, Name: path.Base(name), Mode: mode, Exclusive: true}
-	if a, _, err = f.cfg.Node.Make(ctx, create); errors.Is(err, dc.Exists) {
+	a, _, err = f.cfg.Node.Make(ctx, create)
+	if errors.Is(err, dc.Exists) {
 		return f.Stat(ctx, name)
 	}
 	return a, err

@@ -119,7 +119,8 @@ func (f filler) copyFile(ctx context.Context, dir file.Ino, name string, mode ui
 	if err := f.give(ctx, a.Ino, nil); err != nil {
 		return err
 	}
-	if _, err = names.Link(ctx, a.Ino, dir, path.Base(name)); errors.Is(err, dc.Exists) {
+	_, err = names.Link(ctx, a.Ino, dir, path.Base(name))
+	if errors.Is(err, dc.Exists) {
 		return nil
 	}
 	return err

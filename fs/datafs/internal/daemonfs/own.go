@@ -22,7 +22,8 @@ func (f Files) OwnDir(ctx context.Context, name string, uid, gid, mode uint32) e
 			return err
 		}
 		create := file.Make{Dir: a.Ino, Name: path.Base(name), Mode: file.Dir | mode, Exclusive: true}
-		if a, _, err = f.cfg.Node.Make(ctx, create); errors.Is(err, dc.Exists) {
+		a, _, err = f.cfg.Node.Make(ctx, create)
+		if errors.Is(err, dc.Exists) {
 			a, err = f.walk(ctx, name, false)
 		}
 	}

@@ -102,7 +102,8 @@ func (f Files) lookup(ctx context.Context, dir file.Ino, at []string, name strin
 	if err := f.checkMode(ctx, dir, fuse.X_OK); err != nil {
 		return a, err
 	}
-	if a, err = f.cfg.Node.Lookup(ctx, dir, name); errors.Is(err, dc.NotFound) {
+	a, err = f.cfg.Node.Lookup(ctx, dir, name)
+	if errors.Is(err, dc.NotFound) {
 		err = dc.Errorf(dc.NotFound, "", "", "there is no /%s/%s", strings.Join(at, "/"), name)
 	}
 	return a, err

@@ -18,6 +18,11 @@ import (
 
 // SnapshotVolume finds the image of a disk in a snapshot (docs/design/disk-snapshots.md). The caller must be allowed to
 // read it. For a task of another user, that user must.
+//
+//  1. Find the live directory and its snapshot, as the task's user.
+//  2. Descend in the snapshot to the source and its image.
+//  3. Check that the source is still the one that was asked for, and that the image may be read.
+//  4. Check that it was the image of a disk, with a filesystem.
 func (f Files) SnapshotVolume(ctx context.Context, s work.Source) (*work.Volume, error) {
 	if f.cfg.Node.Snapshotter == nil {
 		return nil, dc.Errorf(dc.Unsupported, "", "", "the service has no snapshots")
@@ -106,7 +111,8 @@ func (f Files) descend(ctx context.Context, at realPath, s file.Snapshot, names 
 			return at, dc.Errorf(dc.NotDir, "", "", "%s is not a directory, and links in a snapshot are not followed",
 				names[i-1])
 		}
-		if a, err = reader.Lookup(ctx, a.Ino, names[i]); errors.Is(err, dc.NotFound) {
+		a, err = reader.Lookup(ctx, a.Ino, names[i])
+		if errors.Is(err, dc.NotFound) {
 			return at, dc.Errorf(dc.NotFound, "", "", "the snapshot has no %s", path.Join(names[:i+1]...))
 		}
 		at.names, at.attrs = append(at.names, names[i]), append(at.attrs, a)

@@ -33,7 +33,8 @@ func (f Files) Volume(ctx context.Context, s work.Source) (*work.Volume, error) 
 		return v, err
 	}
 	who.UID, who.GID, who.Groups = s.UID, s.GID, s.Groups
-	if v, err = f.volume(dc.WithPrincipal(ctx, who), s); errors.Is(err, dc.Denied) {
+	v, err = f.volume(dc.WithPrincipal(ctx, who), s)
+	if errors.Is(err, dc.Denied) {
 		err = dc.Errorf(dc.Denied, "", "", "%v, so the rights of uid %d apply: %w", errNotRoots, s.UID, err)
 	}
 	return v, err
@@ -61,7 +62,8 @@ func (f Files) volume(ctx context.Context, s work.Source) (*work.Volume, error) 
 	}
 	found, err := f.resolve(ctx, s.Path, true)
 	if errors.Is(err, dc.NotFound) && s.Ino == 0 {
-		if err = f.makeSource(ctx, s); err == nil {
+		err = f.makeSource(ctx, s)
+		if err == nil {
 			found, err = f.resolve(ctx, s.Path, true)
 		}
 	}
@@ -168,7 +170,8 @@ func (f Files) makeSource(ctx context.Context, s work.Source) error {
 	if err != nil {
 		return ignoreExists(err)
 	}
-	if _, err = names.SetAttr(ctx, a.Ino, file.SetAttr{UID: &s.UID, GID: &s.GID}); err == nil && temporary != name {
+	_, err = names.SetAttr(ctx, a.Ino, file.SetAttr{UID: &s.UID, GID: &s.GID})
+	if err == nil && temporary != name {
 		_, err = names.Rename(ctx, dir, temporary, dir, name, unix.RENAME_NOREPLACE)
 	}
 	if err != nil {
@@ -182,7 +185,8 @@ func (f Files) makeDirs(ctx context.Context, name string) (file.Ino, error) {
 	found, err := f.resolve(ctx, name, true)
 	if errors.Is(err, dc.NotFound) {
 		var above file.Ino
-		if above, err = f.makeDirs(ctx, pathname.Dir(name)); err == nil {
+		above, err = f.makeDirs(ctx, pathname.Dir(name))
+		if err == nil {
 			_, err = f.makeDir(ctx, above, path.Base(name))
 		}
 		if ignoreExists(err) == nil {

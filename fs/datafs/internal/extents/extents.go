@@ -30,7 +30,8 @@ func Holes(c *file.Content, from, to int64) iter.Seq2[int64, int64] {
 }
 
 // Seek finds the first offset from off on that is in data, or in a hole (the end of the file is one). contentAt gives
-// the page of extents at an offset.
+// the page of extents at an offset. Each round finds out whether the position is in data, and moves it to the next
+// place where that may change.
 func Seek(
 	ctx context.Context, ino file.Ino, contentAt func(context.Context, int64) (*file.Content, error),
 	off int64, data bool,

@@ -111,7 +111,8 @@ func (i *Image) flushIntoReserve(ctx context.Context, full error) (err error) {
 	if s.grows {
 		return full
 	}
-	if s.announced, err = i.skipStored(ctx, s.announced); err != nil || len(s.announced) > 0 {
+	s.announced, err = i.skipStored(ctx, s.announced)
+	if err != nil || len(s.announced) > 0 {
 		return full
 	}
 	return i.file.Flush(file.WithReserve(ctx, file.DeleteReserve))

@@ -20,6 +20,10 @@ import (
 // Recover learns what the previous daemon has lost from the file at path, and keeps that file for the next one. kill
 // must end a task without waiting for it. Handles with sequence numbers below first are those of earlier daemons.
 // planned says that the previous one has called Save, and then Settle must follow.
+//
+//  1. Turn each mark into a loss, an ending or a task to adopt.
+//  2. Forget the pages of the tasks that will not be adopted.
+//  3. After a planned restart, add what the marks do not say.
 func (l *Losses) Recover(
 	path string, kill func(*work.Attempt), inherited *handover.State, first uint64,
 ) (_ io.Closer, planned bool, _ error) {
@@ -61,7 +65,7 @@ func (l *Losses) recover(slot marks.Slot, m marks.Mark, first uint64, planned bo
 	case m.Kind == markDirty:
 		l.log.Error("written data was lost when the previous daemon ended", "inode", m.Value, "job", m.Job)
 		l.add(ino, fileLoss{by: id, cause: errDaemonEnded})
-		l.noteEnding(id, LostByCrash, leaseclock.Now())
+		l.noteEnding(id, lostByCrash, leaseclock.Now())
 		l.ofMount[slot] = StaleFile{Below: first, Cause: StaleWrites}.mark(ino)
 		_, _ = l.table.Load().Put(slot, l.ofMount[slot]) // or the next daemon finds the loss again
 		return
@@ -70,7 +74,7 @@ func (l *Losses) recover(slot marks.Slot, m marks.Mark, first uint64, planned bo
 	case m.Kind == markEnded:
 		l.noteEnding(id, reasons[m.Value%uint64(len(reasons))], at)
 	case m.Kind == markTask && m.Flags&(flagDeferred|flagUnsafe) != 0:
-		l.noteEnding(id, LostByCrash, leaseclock.Now())
+		l.noteEnding(id, lostByCrash, leaseclock.Now())
 	case m.Kind == markTask && m.Flags&flagFragile != 0 && (!planned || m.Flags&flagParked != 0):
 		l.noteEnding(id, LostDescriptor, leaseclock.Now())
 	case m.Kind == markTask:
@@ -130,7 +134,7 @@ type savedLoss struct {
 	Number           uint64
 }
 
-// Save leaves those to the next daemon.
+// Save leaves the unreported losses to the next daemon.
 func (l *Losses) Save(next *handover.State) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -14,13 +14,13 @@ import (
 
 // The reasons for which a task is ended.
 const (
-	LostByCrash     = "its writes to /dc/data were lost when its node's daemon ended"
+	lostByCrash     = "its writes to /dc/data were lost when its node's daemon ended"
 	LostUnknown     = "its writes to /dc/data may have been lost when its node's daemon ended"
-	LostByWriteback = "its changes with write-back were lost"
-	LostAndRead     = "its writes to a file were lost, and it went on to read that file"
+	lostByWriteback = "its changes with write-back were lost"
+	lostAndRead     = "its writes to a file were lost, and it went on to read that file"
 	LostDescriptor  = "a file that it had open in /dc was lost when its node's daemon ended"
 	LostLocks       = "a file that it had open in /dc/data was lost with its node's locks or delegation"
-	LostLease       = "its node's lease ended"
+	lostLease       = "its node's lease ended"
 
 	// Their prefixes make the task fail, and not run again; see driver.Config.Lost.
 	LostStores  = "SIGBUS: another task or the host stored to the same bytes of a mapped file"
@@ -29,7 +29,7 @@ const (
 
 // reasons numbers them for markEnded. Add new ones at the end.
 var reasons = []string{
-	LostByCrash, LostUnknown, LostByWriteback, LostAndRead, LostDescriptor, LostLocks, LostLease, LostStores,
+	lostByCrash, LostUnknown, lostByWriteback, lostAndRead, LostDescriptor, LostLocks, lostLease, LostStores,
 	LostCommits,
 }
 
@@ -98,6 +98,11 @@ func (t *Task) SetLease(deadline time.Duration) {
 	}
 }
 
+// begin makes the Task of an attempt.
+//
+//  1. Take over the mark that an earlier daemon has left of it, if any.
+//  2. For an adopted task, learn from that mark whether a daemon has crashed under it.
+//  3. Write its mark. If it had descriptors that the crash has cost, end it.
 func (l *Losses) begin(id AttemptID, service, host, adopted, handedOver bool) *Task {
 	t := &Task{losses: l, attempt: id, service: service, host: host}
 	l.mu.Lock()
@@ -178,7 +183,7 @@ func (t *Task) CheckRead(ino file.Ino) error {
 		return nil
 	}
 	if t.service {
-		t.End(LostAndRead)
+		t.End(lostAndRead)
 	}
 	return dc.Errorf(dc.Internal, "read", ino.String(), "earlier writes of this task to the file were lost")
 }
@@ -253,7 +258,7 @@ func (t *Task) bufferLease() (left time.Duration, _ error) {
 		if left <= 0 && t.outlivesLease.Load() {
 			return 0, synth.ErrNoLease
 		} else if left <= 0 {
-			t.End(LostLease)
+			t.End(lostLease)
 			t.retire()
 		}
 	}
@@ -271,7 +276,7 @@ func (t *Task) Defer() (settle func(lost bool), ok bool) {
 	}
 	return func(lost bool) {
 		if lost {
-			t.End(LostByWriteback)
+			t.End(lostByWriteback)
 		}
 		_ = t.countDeferred(-1) // a mark too many is safe
 	}, true

@@ -72,7 +72,8 @@ func (t *Thread) Open(ctx context.Context, do selfcall.Call) error {
 	}
 }
 
-// forwardCalls has a child process make the calls, and replaces one that has ended.
+// forwardCalls has a child process make the calls, and replaces one that has ended. An error that is no errno
+// says that the child is gone. The call is then made once more, by a new child.
 func (t *Thread) forwardCalls(ctx context.Context, cfg Config) {
 	var child *selfcall.Process
 	stop := func() {
@@ -93,7 +94,8 @@ func (t *Thread) forwardCalls(ctx context.Context, cfg Config) {
 		}
 		t.busy.Store(true)
 		defer t.busy.Store(false)
-		if err = child.Do(ctx, call); err != nil && !errors.As(err, new(unix.Errno)) {
+		err = child.Do(ctx, call)
+		if err != nil && !errors.As(err, new(unix.Errno)) {
 			stop()
 		}
 		return err

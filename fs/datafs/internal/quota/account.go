@@ -59,7 +59,7 @@ func New(node *service.Node, trashes *trash.Trashes, core Core) *Accounts {
 	return &Accounts{node: node, trash: trashes, core: core}
 }
 
-// A account is one node's view of a quota. Its usage plus spent is at least what that node has brought it to.
+// An account is one node's view of a quota. Its usage plus spent is at least what that node has brought it to.
 type account struct {
 	of   *Accounts
 	dir  file.Ino

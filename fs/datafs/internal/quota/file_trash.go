@@ -83,8 +83,8 @@ func (q *Accounts) trashedBytes(dir file.Ino) (sum int64) {
 
 // LimitedBy tells whether a quota counts what is written to the file.
 func (n *File) LimitedBy(dir file.Ino) bool {
-	state := n.current()
-	return state.limits.Has(dir) || n.inode.Attr().Quotas.Has(dir)
+	// A quota that has just left the attributes is in the state by now.
+	return n.inode.Attr().Quotas.Has(dir) || n.current().limits.Has(dir)
 }
 
 func (n *File) current() fileLimits {

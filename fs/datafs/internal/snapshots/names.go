@@ -42,7 +42,8 @@ func (s *Tree) find(ctx context.Context, dir *snapshotNode, name string) (e snap
 	if who, _ := dc.PrincipalOf(ctx); known && !s.cfg.Rights.Restricted(who) {
 		return e, nil
 	}
-	if e, err = s.ask(ctx, dir, name); err == nil {
+	e, err = s.ask(ctx, dir, name)
+	if err == nil {
 		s.remember(key, e)
 	}
 	return e, err

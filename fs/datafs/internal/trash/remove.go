@@ -60,7 +60,8 @@ func (t *Trashes) Unlink(ctx context.Context, dir file.Ino, name string, rmdir b
 	if rmdir && t.seen.Load() {
 		removed, _ = t.node.Lookup(ctx, dir, name) // Unlink reports what is wrong
 	}
-	if gone, err = t.node.Unlink(discarding, dir, name, rmdir); err == nil && removed.Trash != 0 {
+	gone, err = t.node.Unlink(discarding, dir, name, rmdir)
+	if err == nil && removed.Trash != 0 {
 		if err := t.reassemble(context.WithoutCancel(ctx), removed.Trash); err != nil {
 			t.node.Log.Info("some files of a removed tree stay in its own trash", "inode", uint64(gone), "err", err)
 		}

@@ -78,7 +78,7 @@ func (t *Trashes) remover(ctx context.Context) remover {
 	return r
 }
 
-// statAboveRemoval is statAbove for a directory above dir. If that does not answer and the cluster has never had a
+// statAboveRemoval is StatAbove for a directory above dir. If that does not answer and the cluster has never had a
 // trash, it returns the zero Attr too.
 func (t *Trashes) statAboveRemoval(ctx context.Context, dir, ino file.Ino) (file.Attr, error) {
 	finder := t.node.TrashFinder
