@@ -33,7 +33,7 @@ func TestMain(m *testing.M) {
 	env := &tree.Env{Log: slog.New(slog.DiscardHandler), Disk: func() tree.Disk { return tree.Disk{Free: 1 << 40} }}
 	store := history.Open(historyConfig(Config{Settings: Settings{}.withDefaults(), Env: env}, dir))
 	for _, at := range []time.Time{time.Now().Add(-DefaultBlockSpan), time.Now()} {
-		store.Append(at.UnixMilli(), []history.Sample{{Labels: labels.FromStrings(labels.MetricName, "up")}})
+		store.Append(at.UnixMilli(), []history.Sample{{Labels: labels.FromStrings("__name__", "up")}})
 	}
 	_, err = store.Select(context.Background(), history.Selection{Max: time.Now().UnixMilli()}, history.NewSet(dc.MiB))
 	if err := errors.Join(err, store.Close(), os.RemoveAll(dir)); err != nil {
