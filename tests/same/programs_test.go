@@ -83,6 +83,7 @@ var buildRelease = sync.OnceValue(func() error {
 // runBuild runs a script at the top of the repository.
 func runBuild(script string, args ...string) error {
 	cmd := exec.Command("bash", append([]string{"-eo", "pipefail", "-c", script, "bash"}, args...)...)
+	cmd.Env = append(os.Environ(), "CGO_ENABLED=0") // as the Makefile does; dc-s3 does not start otherwise
 	cmd.Dir = filepath.Join("..", "..")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("build the programs: %w\n%s", err, out)
