@@ -58,8 +58,11 @@ type Config struct {
 	// Volumes, if set, keeps rollbacks away from exclusive volumes that are held.
 	Volumes VolumeHolders
 	// Cache, if set, keeps blocks of other nodes on a local disk.
-	Cache blocks.Disk
+	Cache diskCache
 }
+
+// diskCache is the released type of Config.Cache. blockcache.Cache is one.
+type diskCache interface{ blocks.Disk }
 
 // FS serves /dc/data. It is a fuse.RawFileSystem for node ids below 1<<63, of which [file.Root] is its root.
 type FS struct {
