@@ -180,6 +180,7 @@ test-last-release: deps build ## compare with RELEASE_COMMIT: programs [CELLS=.]
 		GO='$(GO)' tests/tools/deps released && $(GO) run ./tests/released -run "$$cells" $(RELEASE_COMMIT) || status=1; \
 	fi; \
 	if [[ $$run || ! $$cells ]]; then \
+		GO='$(GO)' tests/tools/deps long || status=1; \
 		GO='$(GO)' tests/tools/last-release $(firstword $(RELEASE_COMMIT)) "$$run" || status=1; \
 		[ $$status = 0 ] || echo "test-last-release has failed; the table's verdict comes before the scripts' output"; \
 	fi; \
