@@ -32,6 +32,7 @@ func TestMain(m *testing.M) {
 	case "receiver": // of alerts
 		err = http.ListenAndServe(os.Args[1], http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	default:
+		os.Setenv("CGO_ENABLED", "0") // as the Makefile does; the endpoints do not start otherwise
 		if programs, err = os.MkdirTemp("", "dc-same-programs-"); err == nil {
 			defer os.RemoveAll(programs)
 			m.Run()
@@ -83,7 +84,6 @@ var buildRelease = sync.OnceValue(func() error {
 // runBuild runs a script at the top of the repository.
 func runBuild(script string, args ...string) error {
 	cmd := exec.Command("bash", append([]string{"-eo", "pipefail", "-c", script, "bash"}, args...)...)
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0") // as the Makefile does; dc-s3 does not start otherwise
 	cmd.Dir = filepath.Join("..", "..")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("build the programs: %w\n%s", err, out)
