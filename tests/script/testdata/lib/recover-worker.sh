@@ -13,3 +13,9 @@ lose_jobs() {
 mkdir -p $C/n9/dc; token=$(dcctl node token --role worker 2> /dev/null)
 dcd join --dir $C/n9 --name w --mount $C/n9/dc --listen 127.0.0.1:0 --token $token > out 2>&1 || cat out
 start_worker; submit db constraint=node==w; outcome db
+# The worker runs on another port than it joined with, and `dcd recover` calls it where n1's saved map says.
+is_in_saved_map() {
+	local address=$(sed -n 's/.*msg=registered .*address=//p' worker.log)
+	[ -n "$address" ] && grep -qaF "$address" $C/n1/map
+}
+eventually is_in_saved_map
