@@ -307,9 +307,7 @@ func (f *FS) tendClaims(ctx context.Context) {
 // keepClaims keeps the claims of open files alive, and gets back those that a new leader does not know of. It tells
 // whether any file is open.
 func (f *FS) keepClaims(ctx context.Context) (open bool) {
-	f.mu.Lock()
-	all := slices.Collect(maps.Values(f.inodes))
-	f.mu.Unlock()
+	all := f.openInodes()
 	open = len(all) > 0
 	f.tendPages(all)
 	all = slices.DeleteFunc(all, func(n *inode) bool {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -373,10 +372,7 @@ func (m *member) dataFiles(ctx context.Context) (inos []file.Ino) {
 	for _, name := range m.dataNames() {
 		a, err := f.cfg.Service.Lookup(ctx, dir, name)
 		if errors.Is(err, dc.Unavailable) {
-			f.mu.Lock()
-			open := slices.Collect(maps.Values(f.inodes))
-			f.mu.Unlock()
-			for _, n := range open {
+			for _, n := range f.openInodes() {
 				if a := n.attr(); n != m.index && (a.Parent == dir || a.Nlink > 1) {
 					inos = append(inos, n.ino)
 				}

@@ -217,7 +217,7 @@ func (m *member) takeIndex(ctx context.Context, h *handle, first bool) (err erro
 	// Publish the index without its mark, so that it is repaired if this turn never ends.
 	header, write := plan.Header(lastCommit)
 	if write {
-		err = writeHeader(ctx, h, header)
+		err = h.bufferBytes(ctx, placement{}, header[:])
 	}
 	published := h.told(ctx, m.index.flush(ctx))
 	if err != nil || published != nil {
@@ -234,11 +234,6 @@ func (m *member) admitFaults(ctx context.Context) {
 		_ = m.view.cfg.Service.Unlock(ctx, m.lock(readersByte, writerByte)) // it fails only for a part of a range
 	}
 	m.report(func(t *turns.Member) { t.Continue(time.Now()) })
-}
-
-// writeHeader writes through a handle of the index.
-func writeHeader(ctx context.Context, h *handle, header dbindex.Header) error {
-	return h.bufferBytes(ctx, placement{}, header[:])
 }
 
 // recall ends the turn in the background. After a failure, the next question brings another try.
@@ -301,7 +296,7 @@ func (m *member) keepTurn(ctx context.Context, h *handle, had bool) error {
 	version, unpublished := n.attr().Version, n.dirtySince(0)
 	header, err := n.readHeader(ctx, 0)
 	if err == nil && ask(m, func(t *turns.Member) bool { return t.Reopen(&header) }) {
-		if err = writeHeader(ctx, h, header); err != nil {
+		if err = h.bufferBytes(ctx, placement{}, header[:]); err != nil {
 			return err
 		}
 		if err = n.flush(ctx); errors.Is(err, dc.NoSpace) && unpublished && n.attr().Version == version {
@@ -399,7 +394,7 @@ func (m *member) publish(ctx context.Context, h *handle, had bool) error {
 	header, err := m.index.readHeader(ctx, 0)
 	complete := had && !m.lostWrites(append(files, m.index)) && h.writable && m.index.attr().Nlink > 0
 	if complete && ask(m, func(t *turns.Member) bool { return t.Complete(&header) }) {
-		err = writeHeader(ctx, h, header)
+		err = h.bufferBytes(ctx, placement{}, header[:])
 	}
 	return cmp.Or(err, m.index.handOver(ctx))
 }

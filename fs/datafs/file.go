@@ -33,7 +33,6 @@ type handle struct {
 	sync     bool
 	direct   bool                     // the kernel does not ask for fresh attributes before it reads
 	pages    *connPages               // of its connection; nil for the daemon's own use
-	opener   uint32                   // the thread that opened it
 	by       *request.Opener          // nil for the daemon's own use
 	losses   int                      // of the inode when it was opened: with the next it is stale
 	fence    atomic.Pointer[dc.Fence] // what its writes are conditioned on
@@ -91,7 +90,7 @@ func (f *FS) setFence(in *fuse.InHeader, value []byte) error {
 		}
 	}
 	f.mu.Unlock()
-	mine, err := synth.OpenedBy(in.Pid, of, func(h *handle) uint32 { return h.opener })
+	mine, err := synth.OpenedBy(in.Pid, of, (*handle).opener)
 	if err != nil {
 		return err
 	}
@@ -249,10 +248,13 @@ func (f *FS) newHandle(
 	return h
 }
 
+// opener returns the thread that opened the handle.
+func (h *handle) opener() uint32 { return h.by.Header().Pid }
+
 // addHandle completes a handle from its inode, number, opener and flags, and makes it known.
 func (f *FS) addHandle(h *handle) {
 	n, mode := h.inode, h.flags&unix.O_ACCMODE
-	h.view, h.opener, h.claims = f, h.by.Header().Pid, f.claimsFor(h.flags)
+	h.view, h.claims = f, f.claimsFor(h.flags)
 	h.writable, h.sync = mode != unix.O_RDONLY, h.flags&unix.O_DSYNC != 0
 	h.appends = h.writable && h.flags&unix.O_APPEND != 0
 	h.direct = h.flags&unix.O_DIRECT != 0 || h.bypasses()

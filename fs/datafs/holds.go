@@ -37,7 +37,7 @@ func (f *FS) OpenFiles() (files []synth.OpenFile) {
 			held[n] = n.byHandle(lister.HeldLocks(n.ino))
 		}
 		files = append(files, synth.OpenFile{
-			Inode: uint64(n.ino), Opener: h.opener, Locker: h.locker.Load(), Locks: held[n][h],
+			Inode: uint64(n.ino), Opener: h.opener(), Locker: h.locker.Load(), Locks: held[n][h],
 		})
 	}
 	return files

@@ -58,7 +58,7 @@ func (h *handle) lacksMapping(ctx context.Context, thread uint32, l file.Lock) b
 
 // othersMayMap tells whether a thread may have locked h for a process that maps the file through any handle.
 func (h *handle) othersMayMap(thread uint32) bool {
-	if h.opener != thread || !h.pageUse().Maps || h.pages.MappableHandles() > 1 {
+	if h.opener() != thread || !h.pageUse().Maps || h.pages.MappableHandles() > 1 {
 		return true
 	}
 	return caller.HasOwnChildren(thread) != caller.No

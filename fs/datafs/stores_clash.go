@@ -72,7 +72,7 @@ func (f *FS) failMappers(n *inode) {
 
 // signalOpener sends SIGBUS to the process that has opened h, unless its id may have gone to another since.
 func (h *handle) signalOpener() {
-	process, _, known := caller.StatusOf(h.opener).Process()
+	process, _, known := caller.StatusOf(h.opener()).Process()
 	if !known || int(process) == os.Getpid() {
 		return
 	}

@@ -75,10 +75,8 @@ type savedHandle struct {
 func (f *FS) PrepareRestart(ctx context.Context) {
 	f.restarting.Store(true)
 	f.recallAllStores(ctx)
-	f.mu.Lock()
-	files := slices.Collect(maps.Values(f.inodes))
-	f.mu.Unlock()
-	if files = slices.DeleteFunc(files, func(n *inode) bool { return !n.pages.Mappable() }); len(files) == 0 {
+	files := slices.DeleteFunc(f.openInodes(), func(n *inode) bool { return !n.pages.Mappable() })
+	if len(files) == 0 {
 		return
 	}
 	mapped, _ := mappedFiles(ctx, true) // or all are left alone
