@@ -9,7 +9,6 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
@@ -24,8 +23,7 @@ const (
 	maxKept  = 131_072 // inodes; beyond it nothing new is promised
 	maxGuest = 16_384  // the same for a task, of which a node may have hundreds
 
-	KeptPagesFrom = 128 * dc.KiB // a smaller file is read again in one request, and is not worth remembering
-	notifyMinor   = 32           // of the protocol (Linux 5.10): from here on a notification makes the kernel discard attributes that are in flight
+	notifyMinor = 32 // of the protocol (Linux 5.10): from here on a notification makes the kernel discard attributes that are in flight
 )
 
 // Opcodes of the requests that the kernel may send in the background.
@@ -296,49 +294,6 @@ func (k *Cache) promiseLocked(n *keptInode, a file.Attr, still func(file.Ino) bo
 	}
 	n.promised, n.cachedAt = now, now
 	return KeptFor
-}
-
-// Opened notes that an open found a. If that was on its way for long, later attributes may be promised, under which the kernel would read its content without asking.
-func (k *Cache) Opened(a file.Attr) {
-	if leased, left := k.leases.Leased(a.Ino); left <= 0 || leased.Version != a.Version {
-		k.stir(a.Ino)
-	}
-}
-
-// KeepsPages tells whether an open that found a may leave the kernel its pages. still is as for PromiseAttr.
-func (k *Cache) KeepsPages(a file.Attr, still func(file.Ino) bool) bool {
-	if a.Size < KeptPagesFrom {
-		return false
-	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	now := time.Now()
-	k.sweepLocked(now)
-	n := k.inodeLocked(a.Ino, now)
-	if n == nil || !still(a.Ino) {
-		return false
-	}
-	if n.paged != a.Version {
-		n.paged, n.pagedAt = a.Version, now
-	}
-	return now.Sub(n.pagedAt) > wakeLag
-}
-
-// WasOpened tells whether KeepsPages has been asked about this version of a file lately.
-func (k *Cache) WasOpened(a file.Attr) bool {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	n := k.inodes[a.Ino]
-	return n != nil && n.paged == a.Version
-}
-
-// DroppedPages notes that an open has returned which was answered after began, and did not keep the pages.
-func (k *Cache) DroppedPages(ino file.Ino, began time.Time) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if n := k.inodes[ino]; n != nil && !n.pagedAt.After(began) {
-		n.pagedAt = time.Time{}
-	}
 }
 
 // LastPromised tells when the kernel was last allowed to cache the attributes of ino, unless that is long ago.
