@@ -26,6 +26,7 @@ type dispatch struct {
 	control func(dir uint64) synth.Dir // nil: its directories have no .dc
 	dog     *watchdog
 	failed  failures
+	root    rootMode
 	rootTTL time.Duration // for which the kernel may keep the attributes of the root and the name of data, which never change
 }
 
@@ -160,18 +161,26 @@ func (d *dispatch) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse
 	if in.NodeId == synth.RootID {
 		out.SetTimeout(d.rootTTL)
 	}
-	return instead(d.of(in.NodeId).GetAttr(cancel, in, out), fuse.EIO)
+	st := d.of(in.NodeId).GetAttr(cancel, in, out)
+	d.root.show(&in.InHeader, &out.Mode, &out.Gid)
+	return instead(st, fuse.EIO)
 }
 
 func (d *dispatch) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
 	defer d.dog.end(d.dog.begin(&in.InHeader))
-	return instead(d.of(in.NodeId).SetAttr(cancel, in, out), fuse.ENOTSUP)
+	st := d.of(in.NodeId).SetAttr(cancel, in, out)
+	d.root.show(&in.InHeader, &out.Mode, &out.Gid)
+	return instead(st, fuse.ENOTSUP)
 }
 
 // Statx passes ENOSYS on: the kernel falls back to GetAttr for good, and only a data room without birth times says it.
 func (d *dispatch) Statx(cancel <-chan struct{}, in *fuse.StatxIn, out *fuse.StatxOut) fuse.Status {
 	defer d.dog.end(d.dog.begin(&in.InHeader))
-	return d.of(in.NodeId).Statx(cancel, in, out)
+	st := d.of(in.NodeId).Statx(cancel, in, out)
+	mode := uint32(out.Mode)
+	d.root.show(&in.InHeader, &mode, &out.Gid)
+	out.Mode = uint16(mode)
+	return st
 }
 
 // mask applies the caller's umask, which the kernel leaves to servers with access control lists, for a server without them.

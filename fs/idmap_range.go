@@ -34,6 +34,9 @@ func (r rangeIDs) show(caller fuse.Owner, node uint64, a *fuse.Attr) {
 	default:
 		a.Uid = r.StartUID
 	}
+	if node == synth.RootID { // its group has no rights, so it must not become one of the image's
+		return
+	}
 	switch {
 	case r.InRange(a.Gid):
 	case member:

@@ -54,12 +54,9 @@ func command(start string) action {
 	return func(uid int, path string) error { return shell(uid, "", start+" "+path) }
 }
 
-// onlyAbout tells whether the kernel has asked about nothing but one file. It never keeps the access control list of
-// the root of a mount, which it needs for all but the owner.
+// onlyAbout tells whether the kernel has asked about nothing but one file.
 func (c cost) onlyAbout(path string) bool {
-	return !slices.ContainsFunc(c.requests, func(r string) bool {
-		return !strings.HasSuffix(r, path) && r != "getxattr /dc"
-	})
+	return !slices.ContainsFunc(c.requests, func(r string) bool { return !strings.HasSuffix(r, path) })
 }
 
 func TestTripsAndRequests(t *testing.T) {
@@ -98,7 +95,7 @@ func TestTripsAndRequests(t *testing.T) {
 			t.Run(fmt.Sprintf("%s %s as %d", c.name, c.path, uid), func(t *testing.T) {
 				limit := c.requests
 				if uid != root {
-					limit += 2 // for the access control lists of the mount's root and of the file
+					limit++ // for the file's access control list
 				}
 				got := w.await(t, func() error { return c.do(uid, w.here+"/"+c.path) }, func(got cost) bool {
 					return len(got.trips) <= c.trips && len(got.requests) <= limit && got.onlyAbout(c.path)
