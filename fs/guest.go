@@ -105,7 +105,7 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 	if err != nil {
 		return nil, dc.Errorf(dc.Internal, "mount", g.Job, "%v", err)
 	}
-	if m.cfg.Poll {
+	if m.cfg.Poll && !g.NoPoll {
 		c.poll = d.synth.Poll
 	}
 	if !g.HasRange() {
@@ -127,7 +127,7 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 		s.loseDescriptor()
 	}
 	attach := func(inherited bool) {
-		if m.cfg.Poll && !inherited {
+		if c.poll != nil && !inherited {
 			d.synth.ExpectPolls()
 		}
 		s.state.Crashed = inherited && state.Crashed

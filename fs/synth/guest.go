@@ -40,6 +40,8 @@ type Guest struct {
 	Fence   dc.Fence
 	// Root is a path at which the daemon finds the task's mount. Without it, the task reads no cached pages.
 	Root string
+	// NoPoll has the connection refuse POLL, so that the kernel reports every file as ready.
+	NoPoll bool
 }
 
 // A Volume is an inode of /dc/data that a task has mounted. Its shim looks it up by Name in the root.

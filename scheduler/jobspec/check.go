@@ -97,6 +97,10 @@ func (p *parser) check() error {
 		{len(fmt.Sprint(s.Constraints, s.Prefer, s.Spread)) > MaxConstraintBytes, "constraints", "constraints of more than 4 KiB (MaxConstraintBytes): give those nodes a label"},
 		{s.Host && (s.Image != "" || len(s.Mounts) > 0), "host", "image and mounts need a sandbox"},
 		{
+			s.Host && s.NoPoll, "poll",
+			"poll: false needs a sandbox: leave out host, or start the node with dcd run --poll=false",
+		},
+		{
 			s.OwnUsers && (s.Image != "" || s.Host), "own-users",
 			"own-users makes a task the root of its own sandbox: leave out image and host",
 		},

@@ -40,6 +40,7 @@ func (s *Spec) keys() []key {
 		{"env", s.env(), "environment variables"},
 		{"secrets", s.secrets(), "NAME or FILE=NAME: names in /dc/auth/secrets, as files of /run/secrets"},
 		{"mounts", s.mounts(), "the only paths of /dc that a task sees, each with ro or rw"},
+		{"poll", negated(&s.NoPoll), "poll(2) waits for streams of /dc; with false, Go programs open files faster"},
 		{"volumes", s.volumes(), "by path in the task: {source: /dc/data/PATH} or {local: NAME}, read-only, " +
 			"exclusive, disk, no-copy"},
 		{"ports", portList(&s.Ports), "NAME: NUMBER, 0 for any; the task finds it in PORT_NAME"},

@@ -53,6 +53,7 @@ type Spec struct {
 	Secrets []string // names in /dc/auth/secrets
 
 	OwnUsers bool // a task without an image is root of a user namespace with its owner's range of ids
+	NoPoll   bool // a task's own connection to /dc reports every file as ready
 
 	Devices      []string // sorted names in CDI specs
 	WantsAllGPUs bool     // only in a spec that is not accepted yet; see [Submission.SetGPUs]

@@ -37,6 +37,7 @@ type Submission struct {
 
 	Key014 string // a key in Text that release 0.13 does not know
 	Key015 string // likewise for release 0.14
+	Key016 string // likewise for release 0.15
 }
 
 // keys013 are the keys that release 0.12 cannot read.
@@ -113,6 +114,9 @@ func ReadWithTrees(text []byte, format012 dc.Gate, trees []string) (*Submission,
 	if kept.spec.HasSnapshot() {
 		sub.Key015 = "volumes: a snapshot of a disk"
 	}
+	if _, said := kept.seen["poll"]; said {
+		sub.Key016 = "poll"
+	}
 	_, named := p.options["job-name"]
 	sub.Spec, sub.Sbatch = kept.spec, p.obeyed
 	sub.SharedName = (named || p.spec.FromSbatch()) && p.spec.Name != "" && p.spec.Kind == work.Job_BATCH
@@ -169,6 +173,14 @@ func (s *Submission) CheckFormat014(format014 dc.Gate) error {
 func (s *Submission) CheckFormat015(format015 dc.Gate) error {
 	if shut := format015.Check(); shut != nil && s.Key015 != "" {
 		return dc.Errorf(dc.Unsupported, "job.parse", "", "%s: %w", s.Key015, shut)
+	}
+	return nil
+}
+
+// CheckFormat016 refuses a spec that release 0.15 cannot read while the gate of 0.16 is shut.
+func (s *Submission) CheckFormat016(format016 dc.Gate) error {
+	if shut := format016.Check(); shut != nil && s.Key016 != "" {
+		return dc.Errorf(dc.Unsupported, "job.parse", "", "%s: %w", s.Key016, shut)
 	}
 	return nil
 }

@@ -51,6 +51,9 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 		err = accepted.CheckFormat015(s.cfg.Formats.Gate(dc.Format015))
 	}
 	if err == nil {
+		err = accepted.CheckFormat016(s.cfg.Formats.Gate(dc.Format016))
+	}
+	if err == nil {
 		err = t.countAllGPUs(ctx, accepted)
 	}
 	if err != nil {

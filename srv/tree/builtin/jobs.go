@@ -151,7 +151,7 @@ func guestOf(t *driver.Task) *synth.Guest {
 		Job: t.Job, UID: t.Owner.Uid, GID: t.Owner.Gid, Groups: t.Owner.Groups, Grants: t.Spec.Mounts, Via: t.Via,
 		RootID: t.RootID, Attempt: t.Attempt, Adopted: t.Adopted, Service: t.Spec.Kind.Endless(),
 		OutlivesLease: t.Spec.KeepDisconnected, Lease: t.Lease, Root: t.TreePath,
-		StartUID: t.StartUID, StartGID: t.StartGID, RecordsStartUser: len(t.Spec.Volumes) > 0,
+		StartUID: t.StartUID, StartGID: t.StartGID, RecordsStartUser: len(t.Spec.Volumes) > 0, NoPoll: t.Spec.NoPoll,
 	}
 	for _, v := range t.Volumes {
 		g.Volumes = append(g.Volumes, synth.Volume(v))
