@@ -107,7 +107,8 @@ func TestNoGroupLosesTheRoot(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			onEachConnection(t, func(t *testing.T, dir string, uid uint32, _ *span.Recorder) {
 				// The kernel has the attributes that another user was given, whenever the caller comes.
-				expect(t, "/", fmt.Sprintf(`U=%d D=%s; other() { setpriv --reuid $((U + 1)) --regid 9 --clear-groups "$@"; }
+				expect(t, "/", fmt.Sprintf(`U=%d D=%s
+					other() { setpriv --reuid $((U + 1)) --regid 9 --clear-groups "$@"; }
 					G=$(other stat -c %%g $D)
 					for i in 1 2 3; do
 						other stat --cached=never $D > /dev/null
