@@ -47,7 +47,7 @@ func Mount(path string, ttl time.Duration) (unmount func() error, err error) {
 
 func mount(f fuse.RawFileSystem, path string, locks bool) (unmount func() error, err error) {
 	s, err := fuse.NewServer(f, path, &fuse.MountOptions{
-		EnableLocks: locks, ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC,
+		EnableLocks: locks, ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC, AllowOther: unix.Geteuid() == 0,
 
 		FsName: "null", Name: "null", MaxWrite: 1 << 20, MaxBackground: 64, DirectMount: true, DisableXAttrs: true, DisableSplice: true,
 	})

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/nullfs"
+	"missingos/tests/bench/internal/ordinary"
 )
 
 // floors: what the machine does without any cluster.
@@ -57,23 +58,30 @@ func (b *bench) onFloors(run func(where, dir string) error) error {
 
 const largeFile = 256 << 20
 
-// files: small files made, one large file written and read.
+// files: small files made, one large file written and read, by an ordinary user.
 func files(ctx context.Context, b *bench) error {
 	dir := filepath.Join(b.cluster.Mount(1), "data", fmt.Sprint("bench", os.Getpid()))
-	if err := os.Mkdir(dir, 0o755); err != nil {
+	if err := ordinary.Mkdir(dir); err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	if err := b.create(ctx, "mount", dir); err != nil {
-		return err
+	for _, load := range []func(where, dir string) error{
+		func(where, dir string) error { return b.create(ctx, where, dir) }, b.large,
+	} {
+		asUser := func(where, dir string) error {
+			if err := ordinary.Mkdir(dir); err != nil {
+				return err
+			}
+			return ordinary.Run(func() error { return load(where, dir) })
+		}
+		if err := asUser("mount", dir); err != nil {
+			return err
+		}
+		if err := b.onFloors(asUser); err != nil {
+			return err
+		}
 	}
-	if err := b.onFloors(func(where, dir string) error { return b.create(ctx, where, dir) }); err != nil {
-		return err
-	}
-	if err := b.large("mount", dir); err != nil {
-		return err
-	}
-	return b.onFloors(func(where, dir string) error { return b.large(where, dir) })
+	return nil
 }
 
 func (b *bench) create(ctx context.Context, where, dir string) error {

@@ -61,6 +61,9 @@ func run() (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(b.tmp)) }()
+	if err := os.Chmod(b.tmp, 0o755); err != nil { // for the ordinary user
+		return err
+	}
 	if dcd, err = filepath.Abs(dcd); err != nil {
 		return err
 	}
