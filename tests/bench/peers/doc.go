@@ -29,9 +29,12 @@
 //   - files: /dc/data beside the disk, a null FUSE server whose answers the kernel keeps for a minute, GlusterFS with replica 3 and, if weed is in PATH,
 //     SeaweedFS with three copies (files.sh). Each cluster is mounted twice. The loads are in files_loads.go.
 //     /dc/data runs without and with write-back, and both have a ratio to each of the others.
+//     An ordinary user runs them, like those of warm and the loads of speed that use small files.
+//     The load tree (files_tree.go) uses a source tree that nobody changes, on the second mount and after a pause.
 //   - warm: reads of files that were read just before, on the mount, with write-back and in a task (warm_loads.go).
 //   - speed: the cost of single calls (speed_calls.go), synced writes, many creators and datasets, also beside an
-//     earlier release (-baseline).
+//     earlier release (-baseline). get-from-go reads rows in a task with `poll: false` (speed_task.go); first-change
+//     and walk-memory are in speed_quiet.go.
 //   - jobs: empty tasks and jobs beside Slurm and Nomad, and with -baseline beside an earlier release (jobs.sh). Their
 //     processor time is that of the whole machine, so it includes the idle clusters.
 package main

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/tests/bench/internal/delayed"
+	"missingos/tests/bench/internal/ordinary"
 )
 
 //go:embed files.sh
@@ -32,7 +33,8 @@ type filesystem struct {
 type attempt struct {
 	ctx         context.Context
 	here, there string
-	tmp         string // on the disk, the same for all
+	tmp         string   // on the disk, the same for all
+	sources     []string // directories of Go's source
 	note        func(line string, figure float64)
 }
 
@@ -50,6 +52,7 @@ var loads = []load{
 	{"tar", (*attempt).tar},
 	{"git", (*attempt).git},
 	{"build", (*attempt).build},
+	{"tree", (*attempt).tree},
 }
 
 // The first filesystems of a comparison are /dc/data without and with write-back.
@@ -138,24 +141,26 @@ func servePeer(ctx context.Context, dir, function string) (mnt string, stop func
 	return mnt, stop, errors.Join(err, delayed.Add(strings.Fields(remote)...))
 }
 
-// compareFiles runs a load on all in turns, and prints the medians.
+// compareFiles runs a load on all in turns, as an ordinary user, and prints the medians.
 func (b *bench) compareFiles(ctx context.Context, l load, all []filesystem) error {
 	var lines []string
 	figures := map[string][][]float64{} // by line, filesystem and round
 	for round := range b.rounds {
 		for i, f := range all {
 			dir := fmt.Sprint("/", l.name, "-", round)
-			t := &attempt{ctx: ctx, here: f.here + dir, there: f.there + dir, tmp: b.tmp, note: func(line string, figure float64) {
+			t := &attempt{ctx: ctx, here: f.here + dir, there: f.there + dir, tmp: b.home()}
+			t.sources = strings.Split(b.sources, ",")
+			t.note = func(line string, figure float64) {
 				if figures[line] == nil {
 					lines, figures[line] = append(lines, line), make([][]float64, len(all))
 				}
 				figures[line][i] = append(figures[line][i], figure)
-			}}
-			if err := errors.Join(ctx.Err(), os.Mkdir(t.here, 0o755)); err != nil {
+			}
+			if err := errors.Join(ctx.Err(), ordinary.Mkdir(t.here)); err != nil {
 				return err
 			}
 			unix.Sync() // the last one's writing back is not this one's
-			if err := l.run(t); err != nil && !f.peer {
+			if err := ordinary.Run(func() error { return l.run(t) }); err != nil && !f.peer {
 				return fmt.Errorf("%s on %s: %w", l.name, f.name, err)
 			} else if err != nil {
 				fmt.Printf("%s on %s: %.200v\n", l.name, f.name, err)

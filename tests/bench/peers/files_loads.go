@@ -160,7 +160,7 @@ func (t *attempt) visible() error {
 // sh runs a script in the attempt's directory, and notes its time unless line is empty. $T is a directory on the disk.
 func (t *attempt) sh(line, script string) error {
 	cmd := exec.CommandContext(t.ctx, "bash", "-euc", script)
-	cmd.Dir, cmd.Env = t.here, append(os.Environ(), "T="+t.tmp)
+	cmd.Dir, cmd.Env = t.here, append(os.Environ(), "T="+t.tmp, "HOME="+t.tmp)
 	start := time.Now()
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("%s: %w: %s", script, err, out)

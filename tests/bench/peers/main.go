@@ -16,6 +16,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"missingos/tests/bench/internal/ordinary"
 )
 
 // bench is one run.
@@ -30,6 +32,10 @@ type bench struct {
 	sites  string   // of databases, with commas between
 	scale  int      // of databases and warm
 	stores [2]store // dcd, etcd
+
+	sources string // of files: directories of Go's source, with commas between
+	walk    int    // of speed: how many files are walked
+	asUser  bool   // the callers of a round are the ordinary user
 
 	bin      string // where our programs are
 	baseline string // of speed and jobs: where those of an earlier release are
@@ -53,6 +59,9 @@ func run() (err error) {
 	if load := os.Getenv(warmLoadVariable); load != "" {
 		return runWarmLoad(load, os.Args[1:])
 	}
+	if duration := os.Getenv(rowReaderVariable); duration != "" {
+		return runRowReader(duration, os.Args[1])
+	}
 	b := &bench{}
 	var bin, only, args, counts, profile string
 	flag.DurationVar(&b.time, "time", 1500*time.Millisecond, "how long one round of a measurement takes")
@@ -71,6 +80,8 @@ func run() (err error) {
 		"(4 MiB each); of warm, the large file's (64 MiB each) and the small files' (500 each)")
 	flag.StringVar(&b.baseline, "baseline", "", "of speed and jobs, the directory with an earlier release's programs")
 	flag.IntVar(&b.leader, "leader", 1, "of speed, the node that leads /dc/data and the rows; a lone caller is on node 1")
+	flag.StringVar(&b.sources, "sources", "crypto,net,go", "of files, the directories of Go's source in the load tree")
+	flag.IntVar(&b.walk, "walk", 20_000, "of speed, the files of the load walk-memory")
 	flag.Parse()
 	var want []string
 	if only != "" {
@@ -102,6 +113,9 @@ func run() (err error) {
 		return err
 	}
 	b.tmp, b.bin = tmp, bin
+	if err := errors.Join(os.Chmod(tmp, 0o755), ordinary.Mkdir(b.home())); err != nil {
+		return err
+	}
 	b.stores = [2]store{&missing{args: strings.Fields(args)}, &etcd{}}
 	for _, s := range b.stores {
 		dir := filepath.Join(tmp, s.name())
@@ -136,6 +150,9 @@ func run() (err error) {
 	}
 	return nil
 }
+
+// home is the ordinary user's directory on the disk.
+func (b *bench) home() string { return filepath.Join(b.tmp, "home") }
 
 // selected reports whether -match asks for the load with this name.
 func (b *bench) selected(name string) bool {

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"missingos/tests/bench/internal/ordinary"
 )
 
 var value = []byte(strings.Repeat("v", 128))
@@ -85,6 +87,20 @@ func (b *bench) round(ctx context.Context, s, callers int, r *result, op func(ct
 	if err != nil {
 		return err
 	}
+	repeat := func() error { return b.repeatForRound(ctx, s, callers, r, op) }
+	if b.asUser { // the meter needs root
+		err = ordinary.Run(repeat)
+	} else {
+		err = repeat()
+	}
+	work, workErr := meter.end()
+	r.work[s].add(work)
+	return errors.Join(err, workErr)
+}
+
+func (b *bench) repeatForRound(
+	ctx context.Context, s, callers int, r *result, op func(ctx context.Context, n int) error,
+) (err error) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	start, done := time.Now(), 0
@@ -107,10 +123,8 @@ func (b *bench) round(ctx context.Context, s, callers int, r *result, op func(ct
 	}
 	wg.Wait()
 	r.rates[s] = append(r.rates[s], float64(done)/time.Since(start).Seconds())
-	work, workErr := meter.end()
-	r.work[s].add(work)
 	r.ops[s] += done
-	return errors.Join(err, workErr)
+	return err
 }
 
 func (b *bench) compare(ctx context.Context, what string, op func(ctx context.Context, c caller, n int) error) error {

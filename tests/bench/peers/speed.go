@@ -22,6 +22,8 @@ type build struct {
 	name   string
 }
 
+const baselineName = "baseline"
+
 // A contender is a build or a reference that is ready for a load.
 type contender struct {
 	name  string
@@ -62,6 +64,8 @@ var speedLoads = []speedLoad{
 	rowOverwrites("put-together", rowCallers, writePlainly),
 	rowOverwrites("put-from-go", rowCallers, putFile),
 	{"get-together", callCosts, readManyRows, readManyEtcdKeys},
+	{"get-from-go", []string{"per second"}, readRowsInTasks, readManyEtcdKeys},
+	{"first-change", changeFigures, changeCachedFiles, nil},
 	{"rows", rateAndTail, createRows, createEtcdKeys},
 	{"files", oneAndMany, createFiles, nil},
 	{"puts", oneAndMany, createObjects, nil},
@@ -71,6 +75,7 @@ var speedLoads = []speedLoad{
 	{"leader-calls", []string{"calls for 1 GiB", "MiB/s"}, countLeaderCalls, nil},
 	{"venv", venvFigures, venvOnWorker, venvOnDisk},
 	{"pgbench", []string{"per second"}, pgbenchOnVolumes, pgbenchOnGluster},
+	{"walk-memory", walkFigures, walkManyFiles, nil},
 	{"overwrite", rateAndTail, overwritePages, overwriteEtcdKey},
 }
 
@@ -82,7 +87,7 @@ func speed(ctx context.Context, b *bench) (err error) {
 	}
 	builds := []build{{b, "dcd"}}
 	if b.baseline != "" {
-		old := build{new(*b), "baseline"}
+		old := build{new(*b), baselineName}
 		old.bin, old.tmp = b.baseline, filepath.Join(b.tmp, old.name)
 		defer func() { err = errors.Join(err, old.shell(context.WithoutCancel(ctx), "dcctl local down")) }()
 		if err := old.up(ctx); err != nil {
@@ -143,7 +148,7 @@ func (b *bench) compareBuilds(ctx context.Context, l speedLoad, builds []build) 
 				continue
 			}
 			fmt.Printf("%-13s %-24s %-19s %9.1f  %.1f", l.name, figure, who.name, middle(own, 0.5), own)
-			if l.reference != nil && last != nil {
+			if (l.reference != nil || len(builds) > 1) && last != nil { // without a reference, the baseline is last
 				fmt.Printf("  %.2f", middle(own, 0.5)/middle(last, 0.5))
 			}
 			fmt.Println()
@@ -153,6 +158,13 @@ func (b *bench) compareBuilds(ctx context.Context, l speedLoad, builds []build) 
 }
 
 func (v build) cluster() *local.Cluster { return v.stores[0].(*missing).cluster }
+
+// forUser returns the build for a load whose callers are the ordinary user.
+func (v build) forUser() build {
+	v.bench = new(*v.bench)
+	v.asUser = true
+	return v
+}
 
 // up starts the cluster with the build's own programs.
 func (v build) up(ctx context.Context) error {

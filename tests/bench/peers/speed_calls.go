@@ -10,6 +10,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
+
+	"missingos/tests/bench/internal/ordinary"
 )
 
 const (
@@ -111,12 +113,9 @@ func (v build) makeRows(ctx context.Context, rows int) (table string, _ error) {
 
 func readCachedFiles(ctx context.Context, v build, c *comparison) error {
 	dir := v.cluster().Mount(1) + "/data/cached/"
-	err := os.Mkdir(dir, 0o755)
-	for n := 0; n < cachedFiles && err == nil; n++ {
-		err = putFile(dir + rowName(n))
-	}
+	err := errors.Join(ordinary.Mkdir(dir), ordinary.Run(func() error { return createSmall(dir, cachedFiles) }))
 	var next int
-	v.addCalls(ctx, c, 1, "data/cached", func(dir string, _ int) error {
+	v.forUser().addCalls(ctx, c, 1, "data/cached", func(dir string, _ int) error {
 		next++
 		return readPlainly(dir + rowName(next%cachedFiles))
 	})
@@ -124,8 +123,10 @@ func readCachedFiles(ctx context.Context, v build, c *comparison) error {
 }
 
 func createSmallFiles(ctx context.Context, v build, c *comparison) error {
-	v.addCalls(ctx, c, 1, "data/small", func(dir string, _ int) error { return writePlainly(dir + newName()) })
-	return os.Mkdir(v.cluster().Mount(1)+"/data/small", 0o755)
+	v.forUser().addCalls(ctx, c, 1, "data/small", func(dir string, _ int) error {
+		return writePlainly(dir + newName())
+	})
+	return ordinary.Mkdir(v.cluster().Mount(1) + "/data/small")
 }
 
 // rowOverwrites is the load in which each of so many callers overwrites a row of its own.

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/tests/bench/internal/ordinary"
 )
 
 const (
@@ -127,8 +129,15 @@ func (b *bench) oneAndManyOf(op func(int64) error) func() ([]float64, error) {
 
 func createFiles(_ context.Context, v build, c *comparison) error {
 	dir, page := v.cluster().Mount(1)+"/data/created/", randomBytes(pageBytes)
-	c.add(v.name, v.oneAndManyOf(func(int64) error { return os.WriteFile(dir+newName(), page, 0o644) }))
-	return os.Mkdir(dir, 0o755)
+	round := v.oneAndManyOf(func(int64) error { return os.WriteFile(dir+newName(), page, 0o644) })
+	c.add(v.name, func() (figures []float64, _ error) {
+		err := ordinary.Run(func() (err error) {
+			figures, err = round()
+			return err
+		})
+		return figures, err
+	})
+	return ordinary.Mkdir(dir)
 }
 
 func createObjects(ctx context.Context, v build, c *comparison) error {

@@ -54,6 +54,7 @@ func freeAddresses(n int) (all []string, err error) {
 type usage struct {
 	cpu       time.Duration
 	anonymous int64 // bytes that are not the page cache's
+	shared    int64 // bytes of shared memory
 }
 
 func measureUsage(pids []int) (u usage, err error) {
@@ -75,6 +76,10 @@ func measureUsage(pids []int) (u usage, err error) {
 			if kb, ok := strings.CutPrefix(line, "RssAnon:"); ok {
 				n, _ := strconv.ParseInt(strings.Fields(kb)[0], 10, 64)
 				u.anonymous += n << 10
+			}
+			if kb, ok := strings.CutPrefix(line, "RssShmem:"); ok {
+				n, _ := strconv.ParseInt(strings.Fields(kb)[0], 10, 64)
+				u.shared += n << 10
 			}
 		}
 	}

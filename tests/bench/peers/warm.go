@@ -13,6 +13,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"missingos/tests/bench/internal/ordinary"
 )
 
 // warmLoadVariable makes this program run the warm load with that name, in the directory of its first argument.
@@ -25,7 +27,8 @@ type place struct {
 	task bool // it runs in a sandbox on node 1, where /dc/data is at dir
 }
 
-// warm compares reads of files that were read just before, in /dc/data, on the disk and in a null FUSE server.
+// warm compares reads of files that were read just before, in /dc/data, on the disk and in a null FUSE server. An
+// ordinary user makes them.
 func warm(ctx context.Context, b *bench) (err error) {
 	if os.Geteuid() != 0 {
 		fmt.Println("warm: left out, for want of root")
@@ -110,28 +113,39 @@ func roundRatios(rates, reference []float64) string {
 
 // prepareWarm saves time with write-back, where a place has that.
 func (b *bench) prepareWarm(ctx context.Context, l warmLoad, dir string) error {
-	if err := os.Mkdir(dir, 0o755); err != nil {
+	if err := ordinary.Mkdir(dir); err != nil {
 		return err
 	}
-	return (&attempt{ctx: ctx, here: dir, tmp: b.tmp}).sh("", `
-		setting() { [[ ! -e .dc || $PWD = */writeback/* ]] || echo writeback $1 >.dc/ctl; }
-		setting on; `+cmp.Or(l.prepare, ":")+`; sync .; setting off`)
+	return ordinary.Run(func() error {
+		return (&attempt{ctx: ctx, here: dir, tmp: b.home()}).sh("", `
+			setting() { [[ ! -e .dc || $PWD = */writeback/* ]] || echo writeback $1 >.dc/ctl; }
+			setting on; `+cmp.Or(l.prepare, ":")+`; sync .; setting off`)
+	})
 }
 
 // runWarm runs one round in the directory name of a place, and returns what it has printed.
 func (b *bench) runWarm(
 	ctx context.Context, l warmLoad, root string, at place, name string, round int,
-) ([]byte, error) {
+) (out []byte, _ error) {
 	if !at.task {
 		cmd := exec.CommandContext(ctx, "/proc/self/exe", at.dir+"/"+name, b.time.String(), strconv.Itoa(b.scale))
-		cmd.Env = append(os.Environ(), warmLoadVariable+"="+l.name)
-		return cmd.CombinedOutput()
+		cmd.Env = append(os.Environ(), warmLoadVariable+"="+l.name, "HOME="+b.home())
+		err := ordinary.Run(func() (err error) {
+			out, err = cmd.CombinedOutput()
+			return err
+		})
+		return out, err
 	}
-	job := fmt.Sprint("warm-", name, "-", round)
-	spec := fmt.Sprintf("name: %s\nmemory: %dG\nconstraints: [node == n1]\nenv: {%s: %s}\n"+
+	spec := fmt.Sprintf("memory: %dG\nconstraints: [node == n1]\nenv: {%s: %s}\n"+
 		"command: [/dc/data/warm/bench, /dc/data/warm/%s, %s, '%d']\n",
-		job, 1+b.scale/8, warmLoadVariable, l.name, name, b.time, b.scale)
-	if err := os.WriteFile(root+"/jobs/new", []byte(spec), 0); err != nil {
+		1+b.scale/8, warmLoadVariable, l.name, name, b.time, b.scale)
+	return runJob(root, fmt.Sprint("warm-", name, "-", round), spec)
+}
+
+// runJob runs a spec without a name as the ordinary user, and returns what its task has printed.
+func runJob(root, job, spec string) ([]byte, error) {
+	submit := func() error { return os.WriteFile(root+"/jobs/new", []byte("name: "+job+"\n"+spec), 0) }
+	if err := ordinary.Run(submit); err != nil {
 		return nil, err
 	}
 	state, err := os.ReadFile(root + "/jobs/" + job + "/wait")
