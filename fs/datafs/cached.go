@@ -28,26 +28,47 @@ func (h *handle) isCached() bool { return h.number&cachedBit != 0 }
 // somebody else then drops all pages.
 func (f *FS) mayCache(by *request.Opener, flags uint32, a file.Attr) bool {
 	writes, large := flags&unix.O_ACCMODE != unix.O_RDONLY, a.Size >= kernelcache.KeptPagesFrom
-	switch who, _ := by.Allowed(); {
-	case flags&(request.OpenExec|unix.O_APPEND|unix.O_DIRECT) != 0:
-		return false
-	case !f.guest && f.checkedAtEachRead(who): // splice(2) would outlive a logout; a task ends with its user's rights
+	switch {
+	case !f.mayUsePages(by, flags):
 		return false
 	case !f.mapsDirect.Load(): // before Linux 6.6, a task needs a cached handle for MAP_SHARED
-		return f.guest && (!f.fence.IsZero() || flags&unix.O_ACCMODE == unix.O_RDWR) && f.canDropPages()
+		return f.guest && (!f.fence.IsZero() || flags&unix.O_ACCMODE == unix.O_RDWR) && f.preparePages()
 	case !f.fence.IsZero(): // a task with an exclusive volume is usually the only writer of its files
-		return (writes || large) && f.canDropPages()
+		return (writes || large) && f.preparePages()
 	case writes || !large || !f.kernel.WasOpened(a): // filling pages only slows a file down that is read once
 		return false
 	}
-	f.mu.Lock()
-	n, recordable := f.inodes[a.Ino], len(f.handles) < maxRecordedIdle
-	f.mu.Unlock()
-	return (n == nil || file.Claim(n.inUse.Load())&file.ClaimWrite == 0) && recordable && f.canDropPages()
+	n := f.open(a.Ino)
+	return (n == nil || file.Claim(n.inUse.Load())&file.ClaimWrite == 0) && f.canRecord() && f.preparePages()
 }
 
-// canDropPages tells whether this daemon and the next can open any file through the connection. Its first success
-// also sets the read-ahead.
+// mayUsePages tells whether the flags and the opener allow a cached handle.
+func (f *FS) mayUsePages(by *request.Opener, flags uint32) bool {
+	if flags&(request.OpenExec|unix.O_APPEND|unix.O_DIRECT) != 0 {
+		return false
+	}
+	who, _ := by.Allowed()
+	return f.guest || !f.checkedAtEachRead(who) // splice(2) would outlive a logout; a task ends with its user's rights
+}
+
+// canRecord tells whether there is room for the record of another handle.
+func (f *FS) canRecord() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return len(f.handles) < maxRecordedIdle
+}
+
+// preparePages is canDropPages for handles of any size. Its first success also sets the read-ahead.
+func (f *FS) preparePages() bool {
+	if !f.canDropPages() {
+		return false
+	}
+	p := &f.pages
+	p.readAhead.Do(func() { f.logPagesError(mounts.SetReadAhead(p.device, readAheadBytes)) })
+	return true
+}
+
+// canDropPages tells whether this daemon and the next can open any file through the connection.
 func (f *FS) canDropPages() bool {
 	p := &f.pages
 	if p.root == "" || !f.keeps.Load() || !f.skipsFlush.Load() || os.Geteuid() != 0 ||
@@ -56,14 +77,16 @@ func (f *FS) canDropPages() bool {
 	}
 	p.probe.Do(func() {
 		device, err := mounts.DeviceOf(p.root)
-		if p.reachable = err == nil; p.reachable {
-			err = mounts.SetReadAhead(device, readAheadBytes)
-		}
-		if err != nil {
-			f.cfg.Log.Info("cannot make full use of the kernel's page cache", "path", p.root, "err", err)
-		}
+		p.device, p.reachable = device, err == nil
+		f.logPagesError(err)
 	})
 	return p.reachable
+}
+
+func (f *FS) logPagesError(err error) {
+	if err != nil {
+		f.cfg.Log.Info("cannot make full use of the kernel's page cache", "path", f.pages.root, "err", err)
+	}
 }
 
 // beforeAttributes comes after a file's attributes were read, and before a connection's kernel is told of them.

@@ -44,6 +44,7 @@ type inodeClaims struct {
 	inUse     atomic.Uint32 // a file.Claim: what users and paging need
 	claiming  atomic.Int32  // calls that wait for file.ClaimBuffer, or have just been granted it
 	paging    atomic.Bool   // a kernel that follows changes has pages of the file
+	quiet     atomic.Bool   // it has had a quiet handle, whose pages rest on the lease until paging is set
 	unclaimed atomic.Int32  // for how many looks in a row those pages have lacked their claim
 	cutOff    atomic.Bool   // they are dropped for that, and each read asks the leader
 
@@ -185,19 +186,27 @@ func pollUntil(ctx context.Context, within time.Duration, done func() bool) bool
 // claimPages is called before the kernel is given pages of the file. If the claim cannot be had now, reclaim gets it.
 func (n *inode) claimPages(ctx context.Context, by *request.Opener) {
 	n.pagedBy.Store(by)
-	if n.paging.Load() {
+	if !n.beginPaging() {
 		return
 	}
-	n.mu.Lock()
-	n.paging.Store(true)
-	n.inUse.Or(uint32(file.ClaimCache))
-	n.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, dropWithin) // a page fault that needs no leader must not fail for lack of one
 	defer cancel()
 	modes, _, ok := n.claimed()
 	if ok && modes&file.ClaimCache == 0 && n.fs.claims.Claim(ctx, n.ino, file.ClaimCache, false) == nil {
 		_ = n.refresh(ctx) // the read reports what is wrong with the file
 	}
+}
+
+// beginPaging has the kernel's pages need file.ClaimCache until the last close. It is false if they did already.
+func (n *inode) beginPaging() bool {
+	if n.paging.Load() {
+		return false
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.inUse.Or(uint32(file.ClaimCache))
+	n.paging.Store(true)
+	return true
 }
 
 // staysUnclaimed is called every reclaimLook. It is true once, when the pages have lacked their claim for longer than a

@@ -48,6 +48,7 @@ type handle struct {
 
 	droppedAt atomic.Pointer[time.Time] // when its open was answered, if that dropped the pages
 
+	handleScan
 	handleCrash
 	handleLocks
 }
@@ -129,7 +130,7 @@ func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fu
 		h.inode.followChange(ctx)
 	}
 	h.keepPages(ctx, a, out)
-	if h.pageUse().Reads {
+	if h.pageUse().Reads && !h.scans { // isScan has found no write-back
 		h.inode.noteWriteback()
 	}
 	return fuse.OK
@@ -217,10 +218,14 @@ func (f *FS) openHandle(by *request.Opener, flags uint32, c *file.Content, out *
 	f.last++
 	out.Fh = f.last<<1 | handleBits(flags)
 	f.mu.Unlock()
-	if f.mayCache(by, flags, c.Attr) {
+	scans := f.isScan(by, flags, c.Attr)
+	if scans && f.kernel.WasOpened(c.Attr) || f.mayCache(by, flags, c.Attr) {
 		out.Fh |= cachedBit
 	}
 	h := f.newHandle(out.Fh, by, flags, c, leaseclock.Now())
+	if scans {
+		h.beginScan()
+	}
 	if h.bypasses() {
 		out.OpenFlags |= fuse.FOPEN_DIRECT_IO
 	}

@@ -59,6 +59,9 @@ type Config struct {
 	Volumes VolumeHolders
 	// Cache, if set, keeps blocks of other nodes on a local disk.
 	Cache diskCache
+	// QuietPages lets programs that read many small files read those that have not changed lately from the kernel's
+	// pages.
+	QuietPages bool
 }
 
 // diskCache is the released type of Config.Cache. blockcache.Cache is one.

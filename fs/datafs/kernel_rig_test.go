@@ -25,8 +25,8 @@ type countedFS struct {
 }
 
 type probe struct {
-	requests, readDirs atomic.Int64
-	dead               atomic.Bool // tasks get no notifications
+	requests, readDirs, reads atomic.Int64
+	dead                      atomic.Bool // tasks get no notifications
 }
 
 func (c countedFS) Attach(in *fuse.InitIn, notify func(uint64, int64, int64) fuse.Status, inherited, crashed bool) {
@@ -56,6 +56,7 @@ func (c countedFS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.Di
 
 func (c countedFS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
 	c.requests.Add(1)
+	c.reads.Add(1)
 	return c.FS.Read(cancel, in, buf)
 }
 
@@ -67,7 +68,7 @@ type countedNode struct {
 	files, lastGuest *datafs.FS
 }
 
-func mountCounted(t *testing.T, service datafs.Service) *countedNode {
+func mountCounted(t *testing.T, service datafs.Service, options ...func(*datafs.Config)) *countedNode {
 	t.Helper()
 	needKernelCache(t)
 	if _, err := os.Stat("/dev/fuse"); err != nil || os.Geteuid() != 0 {
@@ -75,7 +76,11 @@ func mountCounted(t *testing.T, service datafs.Service) *countedNode {
 	}
 	door, dir := synth.NewDoor(1, nil), t.TempDir()
 	n := &countedNode{data: dir + "/data"}
-	data := datafs.New(datafs.Config{Service: service, Path: n.data, Door: door, Node: 1})
+	files := datafs.Config{Service: service, Path: n.data, Door: door, Node: 1}
+	for _, set := range options {
+		set(&files)
+	}
+	data := datafs.New(files)
 	n.files = data
 	cfg := fs.Config{Mountpoint: dir, Node: 1, Door: door, Data: countedFS{data, &n.probe}, KillPriv: true}
 	cfg.DataGuest = func(door *synth.Door, left map[uint64]uint32) (fuse.RawFileSystem, func() map[uint64]uint32) {

@@ -50,6 +50,7 @@ func (h *handle) openPagesLocked() {
 
 // closePages follows the last one.
 func (h *handle) closePages() {
+	h.view.pages.quiet.noteClose(h)
 	h.inode.mu.Lock()
 	defer h.inode.mu.Unlock()
 	delete(h.inode.cachedHandles, h)
@@ -64,7 +65,9 @@ func (f *FS) reachesPages() bool { return !f.guest || f.pages.root != "" && os.G
 func (h *handle) usesPages(ctx context.Context) {
 	f, n := h.view, h.inode
 	h.record(recordedPages)
-	n.claimPages(ctx, h.by)
+	if !h.restsOnLease() {
+		n.claimPages(ctx, h.by)
+	}
 	if f.guest {
 		if err := h.task.ReadsPages(n.ino, n.attr().Version); err != nil {
 			f.cfg.Log.Warn("cannot record that a task has pages of a file", "inode", uint64(n.ino), "err", err)
@@ -75,8 +78,9 @@ func (h *handle) usesPages(ctx context.Context) {
 // keepPages completes an open that found a. It lets the kernel keep its pages, if they are known to be right.
 func (h *handle) keepPages(ctx context.Context, a file.Attr, out *fuse.OpenOut) {
 	f, program := h.view, h.flags&request.OpenExec != 0
+	worthwhile := h.scans || a.Size >= kernelcache.KeptPagesFrom
 	// Kept pages may have no twins.
-	mayKeep := !h.writable || !h.direct && !h.pages.NeedsTwins() && !h.needsReservation()
+	mayKeep := worthwhile && (!h.writable || !h.direct && !h.pages.NeedsTwins() && !h.needsReservation())
 	// The kernel makes no request before it maps or splices a kept page, so those need the claim now.
 	claimed := h.isCached() || mayKeep && !program && f.kernel.WasOpened(a)
 	if claimed {
@@ -85,7 +89,7 @@ func (h *handle) keepPages(ctx context.Context, a file.Attr, out *fuse.OpenOut) 
 	}
 	f.kernel.Opened(a)
 	if !mayKeep || !f.kernel.KeepsPages(a, f.unchanging) || !claimed && !program {
-		if a.Size >= kernelcache.KeptPagesFrom {
+		if worthwhile {
 			h.droppedAt.Store(new(time.Now()))
 		}
 		return

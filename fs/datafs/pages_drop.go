@@ -207,6 +207,9 @@ func (n *inode) awaitReaders(ctx context.Context, p *connPages, readers map[uint
 		})
 		return !p.HasCached() || len(readers) == 0 && time.Since(unseen) > kernelcache.KeptMost
 	})
+	if n.quiet.Load() && p.HasCached() {
+		p.Key.pages.quiet.scans.Mispredicted(n.fs.uptime())
+	}
 	return dropError(n.ino, ctx.Err())
 }
 
@@ -230,6 +233,7 @@ func (f *FS) tendPages(files []*inode) {
 	f.tendSizes(files)
 	var unclaimed []*inode
 	for _, n := range files {
+		n.endQuiet()
 		n.catchUpLater(n.pages.LackingWrites()...)
 		n.tendWaiters()
 		n.tendStores()

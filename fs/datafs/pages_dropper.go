@@ -33,6 +33,10 @@ type pageDropper struct {
 
 	probe     sync.Once // see canDropPages
 	reachable bool
+	device    uint64
+	readAhead sync.Once // see preparePages
+
+	quiet quietReaders
 }
 
 // CallsMount tells whether the daemon waits for a call of its own on this connection, which must then be served.

@@ -119,7 +119,7 @@ func (n *restartingNode) newGeneration(inherited *handover.State) *generation {
 	g := &generation{service: n.c.Files(2), door: synth.NewDoor(2, nil)}
 	g.files = datafs.New(datafs.Config{
 		Service: fullService{g.service, &n.full, &n.noLookups, n.slowFile}, Path: n.data, Door: g.door, Node: 2,
-		Inherited: inherited,
+		Inherited: inherited, QuietPages: true,
 	})
 	return g
 }

@@ -34,21 +34,30 @@ func (k sizeKeeper) Revoked(inos []file.Ino) {
 	defer claiming.Wait()
 	for _, ino := range inos {
 		n := k.fs.open(ino)
-		if n == nil || !n.pages.AwaitsResize() {
-			continue
-		}
-		if modes, _, ok := n.claimed(); ok && modes&file.ClaimCache == 0 {
-			claiming.Go(func() {
-				ctx, cancel := context.WithTimeout(k.fs.life, claimWithin)
-				defer cancel()
-				ctx, _ = n.asUser(ctx)
-				_ = k.fs.claims.Claim(ctx, ino, file.ClaimCache, true) // otherwise tendSizes finds the change
-			})
+		switch {
+		case n == nil:
+		case n.endQuiet() && n.lacksCacheClaim():
+			claiming.Go(n.claimQuiet)
+		case n.pages.AwaitsResize() && n.lacksCacheClaim():
+			claiming.Go(func() { n.claimSoon() }) // otherwise tendSizes finds the change
 		}
 	}
 }
 
-// followResize answers that recall.
+func (n *inode) lacksCacheClaim() bool {
+	modes, _, ok := n.claimed()
+	return ok && modes&file.ClaimCache == 0
+}
+
+// claimSoon tells whether it has got file.ClaimCache within claimWithin.
+func (n *inode) claimSoon() bool {
+	ctx, cancel := context.WithTimeout(n.fs.life, claimWithin)
+	defer cancel()
+	ctx, _ = n.asUser(ctx)
+	return n.fs.claims.Claim(ctx, n.ino, file.ClaimCache, true) == nil
+}
+
+// followResize answers the recall of that claim.
 func (n *inode) followResize(ctx context.Context) {
 	if n.pages.AwaitsResize() && n.pages.Spend(pagecache.ForCommits) && n.askSize(ctx) {
 		n.awaitEach(ctx, nil, n.pages.LackingSize(nil), n.tellSize)
@@ -124,12 +133,14 @@ func (n *inode) tellSizesLater() {
 
 // noteWriteback finds out from memory whether the file has write-back. The lookups of an open have just leased the
 // directories above it.
-func (n *inode) noteWriteback() {
-	top, _ := file.WritebackOrigin(n.ino, func(ino file.Ino) (file.Attr, error) {
-		a, _ := n.fs.cfg.Service.Leased(ino)
+func (n *inode) noteWriteback() { n.pages.SetWriteback(n.fs.hasWriteback(n.ino)) }
+
+func (f *FS) hasWriteback(ino file.Ino) bool {
+	top, _ := file.WritebackOrigin(ino, func(ino file.Ino) (file.Attr, error) {
+		a, _ := f.cfg.Service.Leased(ino)
 		return a, nil
 	})
-	n.pages.SetWriteback(top.Settings.Writeback == file.On)
+	return top.Settings.Writeback == file.On
 }
 
 // askWriteback finds that out from the leaders.

@@ -96,6 +96,7 @@ func (f *FS) afterShortWrite(in *fuse.WriteIn, task *losses.Task) {
 
 // refusedPages follows a write that has failed. The kernel may keep its bytes in the pages, for others to read.
 func (f *FS) refusedPages(ino file.Ino) {
+	f.kernel.ForgetPages(ino)
 	if n := f.open(ino); n != nil {
 		if p := n.pages.Conn(f); p != nil {
 			p.Refused()

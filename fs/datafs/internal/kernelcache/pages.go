@@ -7,7 +7,8 @@ import (
 	"missingos/srv/dc/file"
 )
 
-// KeptPagesFrom is the size of a file whose pages may outlast an open. A smaller one is read again in one request.
+// KeptPagesFrom is the size of a file whose pages are worth a claim. Those of a smaller one outlast an open only while
+// the file is quiet.
 const KeptPagesFrom = 128 * dc.KiB
 
 // quietAfter is how long after its last change a file counts as quiet.
@@ -28,9 +29,6 @@ func (k *Cache) Opened(a file.Attr) {
 
 // KeepsPages tells whether an open that found a may leave the kernel its pages. still is as for PromiseAttr.
 func (k *Cache) KeepsPages(a file.Attr, still func(file.Ino) bool) bool {
-	if a.Size < KeptPagesFrom {
-		return false
-	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	now := time.Now()
@@ -51,6 +49,23 @@ func (k *Cache) WasOpened(a file.Attr) bool {
 	defer k.mu.Unlock()
 	n := k.inodes[a.Ino]
 	return n != nil && n.paged == a.Version
+}
+
+// HasRoomForPages tells whether KeepsPages can remember a small file without crowding names and attributes out.
+func (k *Cache) HasRoomForPages(a file.Attr) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	n := k.inodes[a.Ino]
+	return len(k.inodes) < k.limit/2 || n != nil && n.paged != 0
+}
+
+// ForgetPages has the next open of a file count as the first, which drops its pages.
+func (k *Cache) ForgetPages(ino file.Ino) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if n := k.inodes[ino]; n != nil {
+		n.paged = 0
+	}
 }
 
 // DroppedPages notes that an open has returned which was answered after began, and did not keep the pages.

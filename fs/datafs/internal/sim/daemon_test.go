@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
+	"os"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -67,6 +68,9 @@ func (w *world) boot(node dc.NodeID) {
 			dropDelay: [2]time.Duration{w.delays.upTo(1 + w.plan.dropDelay), w.delays.upTo(1 + w.plan.dropDelay)},
 		}
 		c.resumed, w.connections[c.name] = sync.NewCond(&c.mu), c
+		if w.plan.quiet { // cached handles need a mount that the daemon finds
+			w.must(os.Mkdir(filepath.Join(w.dir, c.name), 0o755))
+		}
 	}
 	w.startDaemon(node, nil, [2]json.RawMessage{})
 	w.t.Cleanup(func() {
@@ -90,6 +94,7 @@ func (w *world) startDaemon(node dc.NodeID, left *handover.State, saved [2]json.
 	}
 	d.own = datafs.New(datafs.Config{
 		Service: d.service, Node: node, Path: filepath.Join(w.dir, own.name, "data"), Door: door, Inherited: left,
+		QuietPages: w.plan.quiet,
 	})
 	var err error
 	d.marks, err = d.own.Recover(filepath.Join(w.dir, own.name+".marks"), task.kill)

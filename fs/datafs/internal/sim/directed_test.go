@@ -19,9 +19,13 @@ type scene struct {
 
 // play runs a scene on a file of two pages, with several choices of the delays.
 func play(t *testing.T, times uint64, script func(*scene)) {
+	playWith(t, times, plan{cells: 2 * cellsPerPage}, script)
+}
+
+func playWith(t *testing.T, times uint64, p plan, script func(*scene)) {
 	for seed := range times {
 		synctest.Test(t, func(t *testing.T) {
-			s := &scene{world: newWorld(t, plan{cells: 2 * cellsPerPage}, newDice(seed))}
+			s := &scene{world: newWorld(t, p, newDice(seed))}
 			s.makeFile()
 			script(s)
 			s.running.Wait()

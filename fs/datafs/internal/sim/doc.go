@@ -4,6 +4,7 @@
 // A seed chooses a plan (plan_test.go). Processes (process_test.go) make system calls on one file through a model of
 // Linux (kernel_test.go, pages_test.go), or a holder uses a disk's image (disk_test.go), while the network has faults
 // (network_test.go). The calls are recorded (history_test.go) and then checked (model_test.go, causes_test.go).
+// In quiet_test.go, programs that read file after file use it between the changes.
 //
 // Other seeds have processes (user_test.go) share a database as LMDB and SQLite do (lmdb_test.go, sqlite_test.go),
 // while daemons also restart (daemon_test.go). What they see is checked as they run (database_test.go).

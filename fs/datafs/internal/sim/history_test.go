@@ -66,6 +66,7 @@ type call struct {
 	size     int     // in cells, that it sets or sees
 	cells    []value // that it reads
 	toldSize int     // see descriptor
+	splices  bool    // it reads as splice(2) does
 
 	replaced    value // what a store has found in its page
 	writtenBack moment
@@ -90,6 +91,9 @@ func (c *call) String() string {
 		details = fmt.Sprintf(" size %d", c.size)
 	case read, writeBack:
 		details = fmt.Sprintf(" at %d %v", c.from, c.cells)
+	}
+	if c.splices {
+		details += " (splice)"
 	}
 	if c.descriptor != nil && c.descriptor.direct {
 		details += " (direct)"

@@ -50,6 +50,7 @@ type kernel struct {
 
 	pages       map[int64]*page // by offset
 	mappers     []*descriptor
+	drops       int
 	writingBack int
 	failures    int         // counts the write-backs that have failed
 	unreported  fuse.Status // AS_EIO
@@ -163,6 +164,7 @@ func (k *kernel) drop(thread uint32, name string, futexes []int) (st fuse.Status
 	defer time.Sleep(k.afterDrop)
 	k.mu.Lock()
 	defer k.mu.Unlock()
+	k.drops++
 	began := time.Now()
 	defer func() { k.history.note(k.name, "drop in %v: size %d, %v", time.Since(began), k.size/cellBytes, st) }()
 	in, out, version := k.header(opLookup, thread), fuse.EntryOut{}, k.attrVersion
@@ -225,6 +227,16 @@ func (d *descriptor) read(length int64) (data []byte, st fuse.Status) {
 	if d.toldSize, st = d.stat(d.pid, d.fh); !st.Ok() {
 		return nil, st
 	}
+	return d.readPages(length)
+}
+
+// splice is filemap_splice_read, which checks no attributes.
+func (d *descriptor) splice(length int64) ([]byte, fuse.Status) {
+	d.toldSize = d.size
+	return d.readPages(length)
+}
+
+func (d *descriptor) readPages(length int64) (data []byte, _ fuse.Status) {
 	for off := int64(0); off < min(d.size, length) && off == int64(len(data)); off += pageBytes {
 		p, st := d.fill(off)
 		if !st.Ok() {

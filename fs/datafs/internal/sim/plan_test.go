@@ -51,6 +51,7 @@ type plan struct {
 	steps     int           // of each process; all values must fit into a byte
 	outages   []outage
 	roles     []role
+	quiet     bool          // readers may get quiet handles
 	attempts  bool          // tasks have them, so the daemon can end a task
 	latency   time.Duration // that each call between nodes may take in addition
 }

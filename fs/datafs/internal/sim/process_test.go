@@ -22,8 +22,13 @@ func (p *process) run(d *dice, r role) {
 	if r.late {
 		<-p.firstFault
 	}
-	for range p.plan.steps {
-		p.plan.think(d)
+	p.runSteps(d, r, p.plan.steps, p.plan.think)
+}
+
+// runSteps makes some calls, and closes the file.
+func (p *process) runSteps(d *dice, r role, steps int, think func(*dice)) {
+	for range steps {
+		think(d)
 		c := &call{kind: pick(d, r.calls...)}
 		modes := []uint32{unix.O_RDWR, unix.O_WRONLY, unix.O_RDWR | unix.O_APPEND}
 		switch c.kind {
@@ -88,7 +93,11 @@ func (p *process) syscall(c *call) fuse.Status {
 	case truncate:
 		return d.truncate(int64(c.size) * cellBytes)
 	case read:
-		data, st := d.read(d.plan.maxBytes())
+		get := d.read
+		if c.splices {
+			get = d.splice
+		}
+		data, st := get(d.plan.maxBytes())
 		c.cells = cellsOf(data)
 		c.size, c.toldSize = len(c.cells), int(d.toldSize/cellBytes)
 		return st

@@ -38,6 +38,7 @@ type world struct {
 	connections map[string]*connection
 	names       map[file.Ino]string // of the files, which are all made first
 	kernels     map[string]*kernel  // of the file "f", by connection
+	scanned     file.Ino            // an empty file, if the plan has quiet handles
 	processes   int
 
 	firstFault chan struct{} // closed by noteFault
@@ -172,6 +173,9 @@ func (w *world) create(name string) file.Ino {
 }
 
 func (w *world) makeFile() {
+	if w.plan.quiet {
+		w.scanned = w.create("scanned")
+	}
 	ino := w.create("f")
 	for name, c := range w.connections {
 		w.kernels[name] = c.file(ino)

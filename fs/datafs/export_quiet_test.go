@@ -1,0 +1,6 @@
+package datafs
+
+import "missingos/fs/datafs/internal/pagecache"
+
+// EndQuietRest lets the connection give quiet handles again, although a change has just waited for one.
+func (f *FS) EndQuietRest() { f.pages.quiet.scans.Mispredicted(-pagecache.ScanRest) }
