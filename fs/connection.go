@@ -71,6 +71,8 @@ type pendingRequest struct {
 	interrupted bool // by the kernel
 	recalled    bool // it was interrupted in order to be parked
 	poll        bool // go-fuse does not know it, and would have the kernel repeat an interrupt without a pause
+	mayLock     bool // see mayLockDirectory
+	thread      uint32
 }
 
 func bytesOf[T any](v *T) []byte { return unsafe.Slice((*byte)(unsafe.Pointer(v)), unsafe.Sizeof(*v)) }
@@ -186,7 +188,7 @@ func (c *connection) admitLocked(h *fuse.InHeader) bool {
 			c.pending[unique] = p
 		}
 	}
-	c.pending[h.Unique] = pendingRequest{poll: h.Opcode == opPoll}
+	c.pending[h.Unique] = pendingRequest{poll: h.Opcode == opPoll, mayLock: mayLockDirectory(h), thread: h.Pid}
 	return true
 }
 

@@ -117,6 +117,9 @@ func (s *service) attach(settings *fuse.InitIn, inherited, crashed bool) {
 	if data, ok := s.data.(kernelCacher); ok {
 		data.Attach(settings, s.connection.invalidate, inherited, crashed)
 	}
+	if data, ok := s.data.(longCacher); ok {
+		data.AttachDevice(settings, s.connection)
+	}
 }
 
 // resume comes before the first request, and begins to open again what the kernel has open. saved may be nil. lost is

@@ -43,6 +43,7 @@ flags of run:
   --default-device NAME  a device, such as an RDMA adapter, for all tasks with GPUs and all jobs of sbatch
   --nested-containers    let tasks make user namespaces, as Apptainer does; it exposes more of the kernel
   --poll=false           report every file as ready to poll(2), which makes Go programs open files faster
+  --long-entries=false   have the kernel ask again for unchanged files of /dc/data after 100 ms, not minutes
   --metrics HOST:PORT    serve Prometheus metrics at this address
   --pprof=false          do not serve Go profiles at /debug/pprof/ of the --metrics address
   --web HOST:PORT        serve the web page, /healthz, /readyz, /metrics and HTTP APIs; see dc-web(7)

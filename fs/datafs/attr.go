@@ -25,6 +25,9 @@ func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrO
 		f.kernel.Heard(&in.InHeader)
 		f.checkAbsent(cancel, &in.InHeader)
 		f.kernel.Enter(ino)
+		if st := f.passGate(cancel, &in.InHeader); st != fuse.OK {
+			return st
+		}
 	} else if a, known := f.req.Take(in.Pid, ino); known && in.Opcode != opLookup && f.open(ino) == nil {
 		fuseattr.Fill(f.door.Guest(), &out.Attr, &a)
 		return fuse.OK
@@ -43,7 +46,8 @@ func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrO
 	case keeps && (in.Opcode == opGetAttr || in.Opcode == opLookup): // otherwise the answer does not go to the kernel
 		still := f.stillAt(a)
 		cacheable := func(ino file.Ino) bool { return in.Opcode != opLookup && still(ino) }
-		out.SetTimeout(f.kernel.PromiseAttr(in.Pid, a, cacheable))
+		ttl := f.kernel.PromiseAttr(in.Pid, a, cacheable)
+		out.SetTimeout(f.kernel.LengthenAttr(&in.InHeader, a, ttl, f.isClosed))
 	case in.Opcode == opLookup:
 		f.req.Put(in.Pid, a)
 	default:

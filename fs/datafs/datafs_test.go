@@ -11,15 +11,22 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/posixtest"
 	"go.uber.org/goleak"
+	"golang.org/x/sys/unix"
 
 	"missingos/fs"
 	"missingos/fs/datafs"
+	"missingos/fs/internal/notifier"
+	"missingos/fs/internal/selfcall"
+	"missingos/fs/keeper"
 	"missingos/fs/synth"
 	"missingos/srv/data/datatest"
 	"missingos/srv/dc"
 )
 
 func TestMain(m *testing.M) {
+	if last := os.Args[len(os.Args)-1]; last == notifier.Argument || last == selfcall.Argument {
+		unix.Exit(keeper.ShimMain()) // os.Exit would sleep under the race detector
+	}
 	if path := os.Getenv(mapPath); path != "" {
 		mapFile(path)
 		return

@@ -15,6 +15,7 @@
 //
 // Coherence: each call sees what other nodes had published when it began. The kernel is promised names and attributes for a moment, under
 // the service's leases, and loses them before a change returns (internal/kernelcache, docs/design/mount.md#kernel-cache); it checks a file's mtime and size before each cached read.
+// Files that have not changed for a while are promised for minutes (long.go, docs/design/long-entries.md).
 // A cached handle's kernel hears of those only after its old pages are gone (cached.go).
 // Kernels before Linux 5.10 are promised nothing. There one answer is given without asking, to a GETATTR right
 // behind the LOOKUP of the same inode by the same thread: the kernel's own permission check within one system call.
@@ -63,6 +64,7 @@
 //	holders    the volumes that tasks hold, which a rollback or a removal must spare
 //	blocks     the caches of blocks, and reading ahead
 //	listing    the offsets of open directories
+//	longlink   the table and the child process of long entries
 //	losses     dropped writes, and the tasks that they end
 //	permit     the policy, for what is answered from memory
 //
@@ -86,7 +88,7 @@
 //  3. an inode's loading turn, its locking turn, and its flush turn;
 //  4. its activity, and then the locks of kernelcache;
 //  5. shared.mu, inode.mu or that of a tree of snapshots, which are never held together and never across an RPC;
-//  6. the locks of losses, pagecache, twins, blocks, trash and request, and the other locks of quota;
+//  6. the locks of losses, longlink, pagecache, twins, blocks, trash and request, and the other locks of quota;
 //  7. the lock of background.
 //
 // The service's lock on its claims comes between inode.mu and shared.mu.

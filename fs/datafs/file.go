@@ -250,6 +250,7 @@ func (f *FS) newHandle(
 	}
 	h.attempt = h.task.ID()
 	f.addHandle(h)
+	f.kernel.Opening(h.inode.ino)
 	return h
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"missingos/fs/datafs/internal/blocks"
 	"missingos/fs/datafs/internal/kernelcache"
+	"missingos/fs/datafs/internal/longlink"
 	"missingos/fs/datafs/internal/losses"
 	"missingos/fs/datafs/internal/request"
 	"missingos/fs/datafs/internal/snapshots"
@@ -77,6 +78,7 @@ type FS struct {
 	guest    bool
 	keeps    atomic.Bool // its kernel is made promises
 	kernel   *kernelcache.Cache
+	longLink *longlink.Link // nil: it has no long entries
 	pages    pageDropper
 
 	snapshots *snapshots.Tree
@@ -121,6 +123,7 @@ type shared struct {
 	walker     pathWalker
 	indexNames indexNames
 	kernels    kernelcache.Set
+	longLinks  *longlink.Node // see KeepLongEntries
 	started    time.Time
 	stopping   atomic.Bool // see PrepareUnmount
 	mapsDirect atomic.Bool // the kernel lets a descriptor that bypasses its cache be mapped
@@ -194,6 +197,11 @@ func New(cfg Config) *FS {
 func (f *FS) Close(ctx context.Context) error {
 	f.stop()
 	f.done.Wait()
+	if f.restarting.Load() {
+		f.detachLong(longlink.SureSuccessor)
+	} else {
+		f.detachLong(longlink.NoSuccessor)
+	}
 	f.kernels.Remove(f.kernel)
 	defer f.async.Close()
 	if !f.restarting.Load() { // otherwise a file can still be mapped and changed

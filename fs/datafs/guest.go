@@ -7,6 +7,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/longlink"
 	"missingos/fs/datafs/internal/losses"
 	"missingos/fs/datafs/internal/request"
 	"missingos/fs/synth"
@@ -95,6 +96,7 @@ func (f *FS) inherit(flags map[uint64]uint32) {
 // leave takes the place of Suspend in a daemon without a keeper. It gives the flags of those handles for writing of
 // which nothing is lost.
 func (f *FS) leave() map[uint64]uint32 {
+	f.detachLong(longlink.MaybeSuccessor)
 	f.kernel.RevokeAll() // the connection outlives this daemon's leases
 	f.kernels.Remove(f.kernel)
 	f.pages.close()

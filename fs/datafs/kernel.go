@@ -29,7 +29,10 @@ func (f *FS) Attach(settings *fuse.InitIn, notify kernelcache.Notifier, inherite
 }
 
 // AwaitExpiry blocks until the names that the kernel has cached so far have expired.
-func (f *FS) AwaitExpiry() { time.Sleep(kernelcache.KeptMost) }
+func (f *FS) AwaitExpiry() {
+	f.kernel.RevokeLong()
+	time.Sleep(kernelcache.KeptMost)
+}
 
 // checkAbsent comes before the answer to a GETATTR. It looks up the absent names that are in doubt, and shuts the
 // directory if one exists, or if waiting for them to expire is faster.

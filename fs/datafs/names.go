@@ -59,7 +59,14 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 	}
 	fuseattr.FillEntry(f.door.Guest(), out, a)
 	if keeps {
-		ofName, ofAttr := f.kernel.PromiseName(h.Pid, file.Ino(h.NodeId), name, a, f.stillAt(a))
+		if a.IsDir() && isUnchecked(ctx) { // it must look each name up there
+			f.kernel.Drain(a.Ino)
+		}
+		still := f.stillAt(a)
+		ofName, ofAttr := f.kernel.PromiseName(h.Pid, file.Ino(h.NodeId), name, a, still)
+		if ofName > 0 && mayBeLong(ctx, name) {
+			ofName, ofAttr = f.kernel.LengthenName(h, name, a, ofAttr, still, f.isClosed)
+		}
 		out.SetEntryTimeout(ofName)
 		out.SetAttrTimeout(ofAttr)
 	} else if n == nil {
@@ -234,6 +241,11 @@ func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName str
 	if err == nil {
 		ctx, err = f.trash.Replacing(ctx, in, newName)
 	}
+	if err != nil {
+		return f.req.Status(ctx, err)
+	}
+	moved, err := f.moveLong(from, to, in.Flags)
+	defer moved()
 	if err != nil {
 		return f.req.Status(ctx, err)
 	}

@@ -40,7 +40,9 @@ type pageDropper struct {
 }
 
 // CallsMount tells whether the daemon waits for a call of its own on this connection, which must then be served.
-func (f *FS) CallsMount() bool { return f.pages.Busy() || !f.guest && f.walker.Busy() }
+func (f *FS) CallsMount() bool {
+	return f.pages.Busy() || !f.guest && f.walker.Busy() || f.kernel.HasWaiters()
+}
 
 const pagesName = ".dc-pages-"
 

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"missingos/fs/datafs/internal/listing"
+	"missingos/fs/datafs/internal/longlink"
 	"missingos/fs/datafs/internal/losses"
 	"missingos/fs/datafs/internal/request"
 	"missingos/fs/datafs/internal/snapshots"
@@ -103,6 +104,7 @@ func (f *FS) Suspend(ctx context.Context) (json.RawMessage, error) {
 		f.suspended.Store(true)
 	}
 	members := f.suspendMembers()
+	f.detachLong(longlink.SureSuccessor)
 	f.kernel.RevokeAll() // the connection outlives this daemon's leases
 	f.kernels.Remove(f.kernel)
 	if f.guest {

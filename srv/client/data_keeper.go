@@ -44,6 +44,14 @@ func (d *Data) LeasedName(dir file.Ino, name string) (file.Ino, time.Duration) {
 	return a.Ino, left
 }
 
+// LeaseOf returns the lease under which Leased answers about ino, or nil if write-back does.
+func (d *Data) LeaseOf(ino file.Ino) file.Lease {
+	if d.overlayOf(ino) != nil {
+		return nil
+	}
+	return d.cacheOf(ino)
+}
+
 // tell calls fn with the keeper, if there is one. The caller holds no lock.
 func (d *Data) tell(fn func(file.Keeper)) {
 	if k := d.keeper.Load(); k != nil {

@@ -147,7 +147,8 @@ func (w *world) start() []workload {
 	if w.codes() {
 		all = append(all, startCoding(w))
 	}
-	return append(all, startVolume(w), startResidents(w), startMappings(w), startDatasets(w), startExpiry(w))
+	all = append(all, startVolume(w), startResidents(w), startMappings(w), startDatasets(w), startExpiry(w))
+	return append(all, startOldFiles(w))
 }
 
 // note adds a line to the history of a subject.

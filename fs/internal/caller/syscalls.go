@@ -29,6 +29,9 @@ var seesSyscalls = sync.OnceValue(func() bool {
 	return os.Geteuid() == 0 && self == strconv.Itoa(os.Getpid()) && KernelFrom(5, 7)
 })
 
+// SeesCalls tells whether [CallOf] can know anything.
+func SeesCalls() bool { return seesSyscalls() }
+
 // KernelFrom tells whether Linux has at least that version.
 func KernelFrom(wantMajor, wantMinor int) bool {
 	var major, minor int

@@ -40,6 +40,8 @@ type Settings struct {
 	Disks DiskList
 	// CacheBytes is the disk space for blocks of other nodes. 0 is a tenth of the disk, and a negative number none.
 	CacheBytes int64
+	// NoLongEntries has the kernel keep the files of /dc/data only briefly.
+	NoLongEntries bool
 	// NestedContainers lets the node's tasks make user namespaces.
 	NestedContainers bool
 	// CDIDirs and DefaultDevices are those of driver.Config, separated by commas so that Settings stays comparable.

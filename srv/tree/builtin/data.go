@@ -3,6 +3,7 @@ package builtin
 import (
 	"context"
 	"errors"
+	"io"
 	"path/filepath"
 	"sync"
 
@@ -65,6 +66,12 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 		Shim: new(b.core.Keeper), Inherited: env.Inherited, Volumes: client.NewJobs(env.Client),
 	})
 	marks, err := files.Recover(filepath.Join(env.Dir, "unsynced"), func(a *work.Attempt) { b.tasks.Kill(a) })
+	var long io.Closer
+	if err == nil {
+		if long, err = files.KeepLongEntries(filepath.Join(env.Dir, "long-entries"), !b.settings.NoLongEntries); err != nil {
+			err = errors.Join(err, marks.Close())
+		}
+	}
 	if err != nil {
 		err = errors.Join(err, files.Close(context.Background()))
 		env.BlockCache.Close()
@@ -108,7 +115,7 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 			return nil
 		},
 		Stop:    func(context.Context) error { files.PrepareUnmount(); return nil },
-		Release: func() error { return errors.Join(store.Close(), marks.Close()) },
+		Release: func() error { return errors.Join(store.Close(), marks.Close(), long.Close()) },
 	}
 	if !env.Worker { // a worker's store stays empty: nothing can put a block there
 		parts.RegisterDirect, parts.Run = blocks.Register, []tree.Loop{local.CollectOften, local.Scrub}

@@ -26,8 +26,15 @@ const (
 	notifyMinor = 32 // of the protocol (Linux 5.10): from here on a notification makes the kernel discard attributes that are in flight
 )
 
-// Opcodes of the requests that the kernel may send in the background.
+// Opcodes, from linux/fuse.h.
 const (
+	// The requests of a walk.
+	opLookup   = 1
+	opGetAttr  = 3
+	opReadlink = 5
+	opGetXattr = 22
+
+	// Those that the kernel may send in the background.
 	opRead    = 15
 	opWrite   = 16
 	opRelease = 18
@@ -63,6 +70,9 @@ type Cache struct {
 	drops   []chan struct{}  // of listings, see dropLocked
 	resumed map[file.Ino]int // handles of earlier daemons that may use the pages of a directory
 	listed  int              // names in all listings
+
+	long    *longEntries // nil: the connection has none
+	unguard []*longName  // whose long attributes are being taken back
 }
 
 // A keptInode is an inode that the kernel was told of lately.
@@ -169,9 +179,15 @@ func (k *Cache) Heard(h *fuse.InHeader) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.takenLocked(h.Pid)
+	if k.long != nil {
+		k.long.gates.heard(h.Pid, h.Opcode)
+	}
 }
 
 func (k *Cache) takenLocked(thread uint32) {
+	if l := k.long; l != nil && l.flights[thread] != nil {
+		l.taken(thread, time.Now())
+	}
 	a, ok := k.answers[thread]
 	if !ok {
 		return
@@ -289,6 +305,9 @@ func (k *Cache) promiseLocked(n *keptInode, a file.Attr, still func(file.Ino) bo
 	if a.IsDir() && (n.shut || n.absent.inDoubt() || now.Before(k.openAt) || k.compareListingLocked(n, a).isStale()) {
 		return 0 // the next call must send a GETATTR
 	}
+	if a.IsDir() && k.isClosedLocked(a.Ino) {
+		return 0
+	}
 	if leased, left := k.leases.Leased(a.Ino); leased != a || left < KeptMost {
 		return 0
 	}
@@ -364,6 +383,7 @@ func (k *Cache) Moved(from, to file.Ino, began time.Time) {
 // stir takes back attributes and pages of a file that is about to change in ways that leases do not tell of.
 func (k *Cache) stir(ino file.Ino) {
 	k.withdraw(func(now time.Time) {
+		k.loseLongLocked(ino)
 		if n := k.inodes[ino]; n != nil {
 			n.paged = 0
 			k.disturbLocked(ino, n, now)

@@ -5,5 +5,8 @@
 // live. A [Set] is the file.Keeper of all connections of a node. The package sends notifications, but serves no request
 // and asks no leader.
 //
-// Lock order: Cache.sending, Cache.mu, then those of [Leases] and of the callbacks. Set.mu is a leaf.
+// Quiet files get long entries (docs/design/long-entries.md). long_names.go and long_gate.go decide about them, and
+// a [Link] does their I/O.
+//
+// Lock order: Cache.sending, Cache.mu, then those of [Leases], of the [Link] and of the callbacks. Set.mu is a leaf.
 package kernelcache

@@ -80,6 +80,7 @@ func (c *Set) Changing(ctx context.Context, inos []file.Ino) {
 	for _, k := range c.all() {
 		k.withdraw(func(now time.Time) {
 			for _, ino := range inos {
+				k.loseLongLocked(ino)
 				switch n := k.inodes[ino]; {
 				case n == nil:
 				case k != origin:
@@ -104,6 +105,9 @@ func (c *Set) Stir(ino file.Ino) {
 // RevokeAll takes back all that the kernel keeps.
 func (k *Cache) RevokeAll() {
 	k.withdraw(func(now time.Time) {
+		if k.long != nil {
+			k.long.loseAll()
+		}
 		for ino, n := range k.inodes {
 			k.loseLocked(ino, n, now)
 		}
@@ -123,7 +127,7 @@ func (k *Cache) invalidateLocked(ino file.Ino, n *keptInode, now time.Time) {
 func (k *Cache) withdraw(fn func(now time.Time)) {
 	k.mu.Lock()
 	fn(time.Now())
-	queued := len(k.queue)+len(k.drops) > 0
+	queued := len(k.queue)+len(k.drops)+len(k.unguard) > 0
 	k.mu.Unlock()
 	if queued {
 		k.flush()
@@ -135,7 +139,7 @@ func (k *Cache) flush() {
 	k.sending.Lock()
 	defer k.sending.Unlock()
 	k.mu.Lock()
-	inos, drops := k.queue, k.drops
+	inos, drops, unguard := k.queue, k.drops, k.unguard
 	k.mu.Unlock()
 	expiry := time.Now().Add(KeptMost)
 	for _, ino := range inos {
@@ -152,6 +156,10 @@ func (k *Cache) flush() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.queue, k.drops = k.queue[len(inos):], k.drops[len(drops):]
+	k.unguardLocked(unguard)
+	if k.unguard = k.unguard[len(unguard):]; len(k.unguard) == 0 {
+		k.unguard = nil // or its array would keep the names
+	}
 }
 
 // invalidate sends one notification, and tells whether that was enough.
@@ -172,6 +180,7 @@ func (k *Cache) isComing(ino file.Ino) bool {
 // Discard makes the kernel discard the attributes of ino in the answers to all requests that it has sent so far.
 func (k *Cache) Discard(ino file.Ino) {
 	k.withdraw(func(now time.Time) {
+		k.loseLongLocked(ino)
 		if n := k.inodes[ino]; n != nil {
 			k.disturbLocked(ino, n, now)
 		}

@@ -15,6 +15,7 @@ type Features struct {
 	DiskMarker    DiskMarker
 	DiskSyncer    DiskSyncer
 	Flusher       Flusher
+	LeaseFinder   LeaseFinder
 	Moves         Moves
 	Permits       Permits
 	QuotaReader   QuotaReader
@@ -32,6 +33,7 @@ func FeaturesOf(s Service) (f Features) {
 	f.DiskMarker, _ = s.(DiskMarker)
 	f.DiskSyncer, _ = s.(DiskSyncer)
 	f.Flusher, _ = s.(Flusher)
+	f.LeaseFinder, _ = s.(LeaseFinder)
 	f.Moves, _ = s.(Moves)
 	f.Permits, _ = s.(Permits)
 	f.QuotaReader, _ = s.(QuotaReader)
@@ -81,6 +83,11 @@ type QuotaReader interface {
 // A TrashFinder is a [Service] that may know that no directory has a trash. client.Data is one.
 type TrashFinder interface {
 	Trashless(ctx context.Context, dir file.Ino) (bool, error)
+}
+
+// A LeaseFinder tells on which lease an answer from memory rests. client.Data is one.
+type LeaseFinder interface {
+	LeaseOf(ino file.Ino) file.Lease
 }
 
 // Moves tells of directories that other nodes rename. client.Data is one.
