@@ -64,6 +64,7 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 		Service: cache, Path: filepath.Join(env.Mountpoint, "data"), Door: env.Door, Node: env.Node, Log: env.Log,
 		Auth: env.Auth, Worker: env.Worker, Formats: env.Gates(), SpillDir: env.Dir, Cache: env.BlockCache,
 		Shim: new(b.core.Keeper), Inherited: env.Inherited, Volumes: client.NewJobs(env.Client),
+		QuietPages: !b.settings.NoLongEntries,
 	})
 	marks, err := files.Recover(filepath.Join(env.Dir, "unsynced"), func(a *work.Attempt) { b.tasks.Kill(a) })
 	var long io.Closer
