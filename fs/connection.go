@@ -71,8 +71,9 @@ type pendingRequest struct {
 	interrupted bool // by the kernel
 	recalled    bool // it was interrupted in order to be parked
 	poll        bool // go-fuse does not know it, and would have the kernel repeat an interrupt without a pause
-	mayLock     bool // see mayLockDirectory
-	thread      uint32
+
+	opcode, thread uint32
+	node           uint64
 }
 
 func bytesOf[T any](v *T) []byte { return unsafe.Slice((*byte)(unsafe.Pointer(v)), unsafe.Sizeof(*v)) }
@@ -188,7 +189,7 @@ func (c *connection) admitLocked(h *fuse.InHeader) bool {
 			c.pending[unique] = p
 		}
 	}
-	c.pending[h.Unique] = pendingRequest{poll: h.Opcode == opPoll, mayLock: mayLockDirectory(h), thread: h.Pid}
+	c.pending[h.Unique] = pendingRequest{poll: h.Opcode == opPoll, opcode: h.Opcode, thread: h.Pid, node: h.NodeId}
 	return true
 }
 

@@ -17,7 +17,7 @@ type longCacher interface {
 type servedDevice = interface {
 	Clone() (int, error)
 	Serves(request uint64) bool
-	OldestRequest(except []uint32) uint64
+	OldestRequest(dir uint64, except []uint32) uint64
 }
 
 // Clone returns a new descriptor of the connection. Requests that were read from another do not depend on it.
@@ -36,22 +36,22 @@ func (c *connection) Serves(request uint64) bool {
 	return pending
 }
 
-// OldestRequest identifies the oldest request that is being served and whose thread may hold the lock of a directory
-// in /dc/data, apart from those of some threads. It returns 0 if there is none.
-func (c *connection) OldestRequest(except []uint32) (oldest uint64) {
+// OldestRequest identifies the oldest request that is being served and whose thread may hold the lock of a directory,
+// apart from those of some threads. It returns 0 if there is none.
+func (c *connection) OldestRequest(dir uint64, except []uint32) (oldest uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for unique, p := range c.pending {
-		if p.mayLock && (oldest == 0 || unique < oldest) && !slices.Contains(except, p.thread) {
+		if p.mayHoldLock(dir) && (oldest == 0 || unique < oldest) && !slices.Contains(except, p.thread) {
 			oldest = unique
 		}
 	}
 	return oldest
 }
 
-// mayLockDirectory leaves out the requests that can wait for as long as their caller likes. A READ counts, since a
-// listing can fault on a mapped file.
-func mayLockDirectory(h *fuse.InHeader) bool {
-	const opSetLkw = 33
-	return h.NodeId&synth.IDBit == 0 && h.Opcode != opSetLkw && h.Opcode != opPoll
+// mayHoldLock is true for requests on the directory, and for those of calls that lock several directories.
+func (p pendingRequest) mayHoldLock(dir uint64) bool {
+	const opRmdir, opRename, opRename2 = 11, 12, 45
+	several := p.opcode == opRmdir || p.opcode == opRename || p.opcode == opRename2
+	return p.node == dir || several && p.node&synth.IDBit == 0
 }

@@ -30,8 +30,8 @@ func (f *FS) Attach(settings *fuse.InitIn, notify kernelcache.Notifier, inherite
 
 // AwaitExpiry blocks until the names that the kernel has cached so far have expired.
 func (f *FS) AwaitExpiry() {
-	f.kernel.RevokeLong()
 	time.Sleep(kernelcache.KeptMost)
+	f.kernel.RevokeLong() // last, for the sake of lookups that were under way
 }
 
 // checkAbsent comes before the answer to a GETATTR. It looks up the absent names that are in doubt, and shuts the

@@ -9,7 +9,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/datafs/internal/dbindex"
-	"missingos/fs/datafs/internal/kernelcache"
 	"missingos/fs/datafs/internal/longlink"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -101,16 +100,4 @@ func (f *FS) passGate(cancel <-chan struct{}, h *fuse.InHeader) fuse.Status {
 		return fuse.Status(unix.ESTALE) // the kernel repeats the call, so it is nobody's error
 	}
 	return fuse.OK
-}
-
-// moveLong is kernelcache.Cache.MoveLong for the names that a rename moves.
-func (f *FS) moveLong(from, to renameEnd, flags uint32) (end func(), err error) {
-	source, target := kernelcache.Place{Dir: from.dir, Name: from.name}, kernelcache.Place{Dir: to.dir, Name: to.name}
-	end, err = f.kernel.MoveLong(source, target)
-	if err == nil && flags&unix.RENAME_EXCHANGE != 0 {
-		first, second := end, func() {}
-		second, err = f.kernel.MoveLong(target, source)
-		end = func() { first(); second() }
-	}
-	return end, dc.Wrap(err, "rename", from.name)
 }

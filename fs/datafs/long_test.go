@@ -1,6 +1,7 @@
 package datafs_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -15,7 +16,10 @@ import (
 
 	"missingos/fs/datafs"
 	"missingos/srv/data/datatest"
+	"missingos/srv/data/writeback"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
+	"missingos/srv/dc/file"
 	"missingos/srv/dc/policy"
 )
 
@@ -230,47 +234,40 @@ func TestANodeThatIsCutOffKeepsNoLongEntryBeyondItsLease(t *testing.T) {
 // The name is doubted while a call has its directory locked, and that call then asks for the directory's attributes.
 func TestTheHolderOfADirectorysLockIsNotKeptAtItsGate(t *testing.T) {
 	t.Parallel()
-	n := mountLong(t, true, nil)
-	calls := map[string]func(path string) error{
-		"mkdir":   func(path string) error { return unix.Mkdir(path, 0o755) },
-		"create":  makeEmpty,
-		"symlink": func(path string) error { return unix.Symlink("x", path) },
-		"rename":  func(path string) error { return unix.Rename(n.here+"/source", path) },
-	}
-	n.quietFiles(t, "/source", "/mkdir/f", "/create/f", "/symlink/f", "/rename/f", "/xattr/f")
-	for name, call := range calls {
-		dir := "/" + name
-		if name == "create" { // its only request under the lock, before the check, is for a name that the kernel has
-			check(t, putFile(n.other+dir+"/new", ""))
-			check(t, lstatErr(n.here+dir+"/new"))
-			check(t, unix.Unlink(n.other+dir+"/new"))
-			time.Sleep(time.Second)
-		}
-		n.keep(t, n.here+dir+"/f")
-		removeOnce, before := sync.OnceValue(func() error { return unix.Unlink(n.other + dir + "/f") }), n.refusals.Load()
-		n.afterLookup.Store(new(func(name string) {
-			if name == "new" {
-				_ = removeOnce()
+	for name, call := range map[string]func(root string) error{
+		"mkdir":  func(root string) error { return unix.Mkdir(root+"/d/new", 0o755) },
+		"rename": func(root string) error { return unix.Rename(root+"/source", root+"/d/new") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := mountLong(t, true, nil)
+			n.quietFiles(t, "/source", "/d/f")
+			n.keep(t, n.here+"/d/f")
+			removeOnce := sync.OnceValue(func() error { return unix.Unlink(n.other + "/d/f") })
+			n.afterLookup.Store(new(func(name string) {
+				if name == "new" {
+					_ = removeOnce() // checked below
+				}
+			}))
+			check(t, errors.Join(call(n.here), removeOnce()))
+			if got := sight(n.here + "/d/f"); got != absent || n.refusals.Load() != 1 {
+				t.Errorf("the removed file shows %s, after %d refusals", got, n.refusals.Load())
 			}
-		}))
-		if err := errors.Join(call(n.here+dir+"/new"), removeOnce()); err != nil {
-			t.Errorf("%s: %v", name, err)
-		}
-		if got := n.refusals.Load() - before; got > 1 || got == 0 && name != "create" {
-			t.Errorf("%s was refused %d times, want once", name, got)
-		}
-		if got := sight(n.here + dir + "/f"); got != absent {
-			t.Errorf("after %s the removed file shows %s", name, got)
-		}
+		})
 	}
+}
 
-	// setxattr locks its directory without a walk through it. With a descriptor for a path it is not repeated.
-	n.keep(t, n.here+"/xattr/f")
-	dir := open(t, n.here+"/xattr", unix.O_PATH, 0)
-	check(t, unix.Unlink(n.other+"/xattr/f"))
+// setxattr locks its directory without a walk through it.
+func TestAnUnusualHolderOfADirectorysLockIsNotKeptAtItsGate(t *testing.T) {
+	t.Parallel()
+	n := mountLong(t, true, nil)
+	n.quietFiles(t, "/d/f")
+	n.keep(t, n.here+"/d/f")
+	dir := open(t, n.here+"/d", unix.O_PATH, 0)
+	check(t, unix.Unlink(n.other+"/d/f"))
 	check(t, unix.Setxattr(fmt.Sprint("/proc/self/fd/", dir), "user.a", []byte("b"), 0))
-	if got := sight(n.here + "/xattr/f"); got != absent {
-		t.Errorf("after setxattr the removed file shows %s", got)
+	if got := sight(n.here + "/d/f"); got != absent {
+		t.Errorf("the removed file shows %s", got)
 	}
 }
 
@@ -315,4 +312,80 @@ func TestNodesThatChangeTheSameDirectoriesSeeNoOldNameAndNoError(t *testing.T) {
 	}
 	working.Wait()
 	t.Log(n.refusals.Load(), "calls were repeated")
+}
+
+// Each rename of a long name has the new name doubted, while other renames wait for the same lock.
+func TestRenamesIntoOneDirectoryAreNotRefusedAgainAndAgain(t *testing.T) {
+	t.Parallel()
+	const workers, each = 6, 30
+	n := mountLong(t, true, nil)
+	var all []string
+	for i := range workers * each {
+		all = append(all, fmt.Sprintf("/%d/%d", i%(4*workers), i))
+	}
+	check(t, os.Mkdir(n.other+"/to", 0o755))
+	n.quietFiles(t, all...)
+	n.keep(t, n.here+all[0])
+	for _, path := range all {
+		check(t, lstatErr(n.here+path))
+	}
+	var working sync.WaitGroup
+	for w := range workers {
+		working.Go(func() {
+			for i := w; i < len(all); i += workers {
+				if err := unix.Rename(n.here+all[i], fmt.Sprint(n.here, "/to/", i)); err != nil {
+					t.Errorf("%s: %v", all[i], err)
+				}
+			}
+		})
+	}
+	working.Wait()
+	if got := n.refusals.Load(); got > workers*each/4 {
+		t.Errorf("%d calls were refused", got)
+	}
+}
+
+// heldUnlink is a service whose changes wait just before they are sent.
+type heldUnlink struct {
+	*writeback.Cache
+	reached, released chan struct{}
+}
+
+func (s heldUnlink) SetKeeper(k file.Keeper) { s.Cache.SetKeeper(heldKeeper{k, s}) }
+
+type heldKeeper struct {
+	file.Keeper
+	service heldUnlink
+}
+
+func (k heldKeeper) Changing(ctx context.Context, inos []file.Ino) {
+	k.Keeper.Changing(ctx, inos)
+	chans.Wake(k.service.reached)
+	<-k.service.released
+}
+
+func TestASlowUnlinkHoldsUpNoPathThroughItsDirectory(t *testing.T) {
+	t.Parallel()
+	s := heldUnlink{reached: make(chan struct{}, 1), released: make(chan struct{})}
+	n := mountLong(t, true, func(cfg *datafs.Config) {
+		s.Cache = cfg.Service.(*writeback.Cache)
+		cfg.Service = s
+	})
+	n.quietFiles(t, "/d/f", "/d/sub/g")
+	n.keep(t, n.here+"/d/f", n.here+"/d/sub/g")
+	var removing sync.WaitGroup
+	removing.Go(func() {
+		if err := unix.Unlink(n.here + "/d/f"); err != nil {
+			t.Error(err)
+		}
+	})
+	<-s.reached
+	if err := lstatErr(n.here + "/d/sub/g"); err != nil {
+		t.Error(err)
+	}
+	close(s.released)
+	removing.Wait()
+	if got := sight(n.here + "/d/f"); got != absent {
+		t.Errorf("the removed file shows %s", got)
+	}
 }

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/datafs/internal/fuseattr"
+	"missingos/fs/datafs/internal/kernelcache"
 	"missingos/fs/datafs/internal/trash"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -176,6 +177,7 @@ func (f *FS) remove(cancel <-chan struct{}, h *fuse.InHeader, name string, rmdir
 	}
 	ctx, change := f.kernel.ChangeName(ctx, file.Ino(h.NodeId), name)
 	defer change.End(&st)
+	change.Removes()
 	if err := f.volumes.CheckNotMounted(ctx, file.Ino(h.NodeId), name); err != nil {
 		return f.req.Status(ctx, err)
 	}
@@ -244,13 +246,11 @@ func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName str
 	if err != nil {
 		return f.req.Status(ctx, err)
 	}
-	moved, err := f.moveLong(from, to, in.Flags)
-	defer moved()
-	if err != nil {
-		return f.req.Status(ctx, err)
-	}
 	ctx, change := f.kernel.ChangeName(ctx, newDir, newName)
 	defer change.End(&st)
+	if err := change.Renames(kernelcache.Place{Dir: dir, Name: name}, in.Flags&unix.RENAME_EXCHANGE != 0); err != nil {
+		return f.req.Status(ctx, dc.Wrap(err, "rename", name))
+	}
 	began := time.Now()
 	gone, err := f.cfg.Service.Rename(ctx, dir, name, newDir, newName, in.Flags)
 	if err == nil && f.keeps.Load() {

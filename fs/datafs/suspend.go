@@ -75,6 +75,7 @@ type savedHandle struct {
 // nothing ends the write-back of their pages, which could outlast the stop.
 func (f *FS) PrepareRestart(ctx context.Context) {
 	f.restarting.Store(true)
+	f.kernels.RevokeLong() // while all connections are still open, however their handover ends
 	f.recallAllStores(ctx)
 	files := slices.DeleteFunc(f.openInodes(), func(n *inode) bool { return !n.pages.Mappable() })
 	if len(files) == 0 {

@@ -56,6 +56,9 @@ func (c Call) ChangesName() bool {
 }
 
 // UsesNoName tells whether the call may lock an open directory, and follows no path.
-func (c Call) UsesNoName() bool { return c.isOneOf(usingNoName, nil) }
+func (c Call) UsesNoName() bool {
+	path, _ := c.Argument(1)
+	return c.isOneOf(usingNoName, nil) || c.isNative() && c.Is(unix.SYS_UTIMENSAT) && path == 0 // futimens
+}
 
 func (c Call) String() string { return strings.Join(c, " ") }

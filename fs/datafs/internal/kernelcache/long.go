@@ -46,8 +46,8 @@ type Link interface {
 	HasTaken(thread uint32, request uint64) bool
 	// CallOf returns the call in which a thread waits for an answer. It may block briefly.
 	CallOf(thread uint32) Call
-	// OldestRequest identifies one that is being served and whose thread may hold a directory's lock, or is 0.
-	OldestRequest(except []uint32) uint64
+	// OldestRequest identifies one that is being served and whose thread may hold the lock of dir, or is 0.
+	OldestRequest(dir file.Ino, except []uint32) uint64
 }
 
 // An Expiry is a batch of notifications that is being sent.
@@ -330,33 +330,60 @@ func (k *Cache) RevokeLong() {
 	})
 }
 
-// MoveLong comes before a rename is sent, since the kernel moves a name with its time to live. end must be called when
-// the rename is over, also after an error.
-func (k *Cache) MoveLong(from, to Place) (end func(), err error) {
-	k.mu.Lock()
-	l := k.long
-	if l == nil {
-		k.mu.Unlock()
-		return func() {}, nil
+// A longMove is a long entry that a rename takes along.
+type longMove struct {
+	moved *longName
+	to    Record
+}
+
+// Removes says that the change removes or replaces its name.
+func (c *NameChange) Removes() { c.beginMove(Place{c.dir, c.name}) }
+
+func (c *NameChange) beginMove(from Place) *longName {
+	c.kernel.mu.Lock()
+	defer c.kernel.mu.Unlock()
+	if c.long = c.kernel.long; c.long == nil {
+		return nil
 	}
-	moved := l.beginMove(from)
-	k.mu.Unlock()
-	end = func() {
-		k.mu.Lock()
-		defer k.mu.Unlock()
-		l.endMove(from)
+	c.leaves = append(c.leaves, from)
+	return c.long.beginMove(from)
+}
+
+// Renames says that the change moves a name to its own, or exchanges the two. The kernel moves a name with its time to
+// live, so the next daemon must know the new place before that. If this fails, the change must not be sent.
+func (c *NameChange) Renames(from Place, exchange bool) error {
+	to := Place{c.dir, c.name}
+	source, target := c.beginMove(from), c.beginMove(to)
+	err := c.record(source, to)
+	if err == nil && exchange {
+		err = c.record(target, from)
 	}
+	return err
+}
+
+func (c *NameChange) record(moved *longName, to Place) error {
 	if moved == nil {
-		return end, nil
+		return nil
 	}
-	slot, err := l.link.Record(to, moved.Ino, false)
+	slot, err := c.long.link.Record(to, moved.Ino, false)
 	if err == nil {
-		k.withdraw(func(time.Time) {
-			l.moveTo(Record{Place: to, Ino: moved.Ino, Slot: slot}, moved)
-			k.keepUpLocked()
-		})
+		c.moves = append(c.moves, longMove{moved, Record{Place: to, Ino: moved.Ino, Slot: slot}})
 	}
-	return end, err
+	return err
+}
+
+// endLongLocked doubts the long names that the change has concerned.
+func (c *NameChange) endLongLocked() {
+	if c.long == nil || c.long != c.kernel.long {
+		return
+	}
+	for _, m := range c.moves {
+		c.long.moveTo(m.to, m.moved)
+	}
+	for _, from := range c.leaves {
+		c.long.endMove(from)
+	}
+	c.kernel.keepUpLocked()
 }
 
 // AwaitGate comes before the answer to a GETATTR, and blocks while ino is a directory with long names that may be
@@ -373,6 +400,9 @@ func (k *Cache) AwaitGate(ctx context.Context, thread uint32, ino file.Ino) (pas
 	k.mu.Unlock()
 	select {
 	case v := <-w.verdict:
+		if v == refuse {
+			k.withdraw(func(time.Time) {}) // the repeated call must find all gates closed that the refusal closes
+		}
 		return v == pass, nil
 	case <-ctx.Done():
 		k.mu.Lock()

@@ -73,8 +73,8 @@ func (g *gates) arrive(thread uint32, dir file.Ino) *waiter {
 	return w
 }
 
-// decide ends the waits for which of gives a verdict, and returns the directories at which it has refused somebody.
-func (g *gates) decide(now time.Time, of func(*waiter) verdict) (refusedAt []file.Ino) {
+// decide ends the waits for which of gives a verdict, and tells whether it has refused somebody.
+func (g *gates) decide(now time.Time, of func(*waiter) verdict) (refused bool) {
 	g.waiters = slices.DeleteFunc(g.waiters, func(w *waiter) bool {
 		v := of(w)
 		if v == refuse {
@@ -82,14 +82,14 @@ func (g *gates) decide(now time.Time, of func(*waiter) verdict) (refusedAt []fil
 				g.refusals = map[uint32]refusal{}
 			}
 			g.refusals[w.thread] = refusal{dir: w.dir, call: w.call.ID, at: now}
-			refusedAt = append(refusedAt, w.dir)
+			refused = true
 		}
 		if v != 0 {
 			w.verdict <- v
 		}
 		return v != 0
 	})
-	return slices.Compact(refusedAt)
+	return refused
 }
 
 func (g *gates) leave(w *waiter) {
@@ -118,18 +118,24 @@ func (w *waiter) isUnlocked() bool {
 	return w.call.Kind == Walks || w.call.Kind == ChangesName && w.returned
 }
 
+// mayRepeat tells that a waiter's call was refused before, unless that has ended without a request and this is a new
+// one from the same place. A repeated call looks each name up again.
+func (g *gates) mayRepeat(w *waiter) bool {
+	r, refused := g.refusals[w.thread]
+	return refused && r.call == w.call.ID
+}
+
 // blocked is called while the expiry in a directory waits for the lock. It ends those waits that may be the cause and
 // can be ended unnoticed. A call that may be a repetition is not refused, since its program would see the error.
-func (g *gates) blocked(dir file.Ino, now time.Time) (refusedAt []file.Ino) {
+func (g *gates) blocked(dir file.Ino, now time.Time) (refused bool) {
 	return g.decide(now, func(w *waiter) verdict {
 		if w.dir != dir || w.call == nil || w.isUnlocked() {
 			return 0
 		}
-		r, refused := g.refusals[w.thread]
 		switch {
 		case w.call.Kind == UsesNoName:
 			return pass
-		case w.call.Kind == ChangesName && !(refused && r.call == w.call.ID):
+		case w.call.Kind == ChangesName && !g.mayRepeat(w):
 			return refuse
 		}
 		return 0
@@ -137,15 +143,15 @@ func (g *gates) blocked(dir file.Ino, now time.Time) (refusedAt []file.Ino) {
 }
 
 // deadlocked is called when that has not helped for long, and no other request can explain it. So a waiter holds the
-// lock. If only one can, it passes. Otherwise all who can are refused, because a wrong pass would show an old name.
-func (g *gates) deadlocked(now time.Time) (refusedAt []file.Ino) {
+// lock. It passes if no other can, and if it seems to be repeated too: either would make that safe. Otherwise all who
+// can are refused, because a wrong pass would show an old name.
+func (g *gates) deadlocked(now time.Time) (refused bool) {
 	known := slices.DeleteFunc(slices.Clone(g.waiters), func(w *waiter) bool { return w.call == nil })
 	suspects := slices.DeleteFunc(slices.Clone(known), (*waiter).isUnlocked)
 	v := refuse
-	switch len(suspects) {
-	case 0: // a filesystem on top of this one locks in other calls too
-		suspects = known
-	case 1:
+	if len(suspects) == 0 { // a filesystem on top of this one locks in other calls too
+		suspects = slices.DeleteFunc(known, g.mayRepeat)
+	} else if len(suspects) == 1 && g.mayRepeat(suspects[0]) {
 		v = pass
 	}
 	return g.decide(now, func(w *waiter) verdict {

@@ -94,8 +94,8 @@ func (w *gateWorld) fail(i int) bool {
 }
 
 // deliver gives the threads their answers, and tells whether there was one.
-func (w *gateWorld) deliver(refusedAt []file.Ino) (some bool) {
-	w.drained = w.drained || len(refusedAt) > 0
+func (w *gateWorld) deliver(refused bool) (some bool) {
+	w.drained = w.drained || refused
 	for _, t := range w.threads {
 		if t.waiter == nil || len(t.waiter.verdict) == 0 {
 			continue
@@ -123,7 +123,7 @@ func (w *gateWorld) expire() bool {
 		t.missed = false
 	}
 	w.g.open(gatedDir, time.Time{})
-	w.deliver(nil)
+	w.deliver(false)
 	return true
 }
 

@@ -2,6 +2,7 @@ package kernelcache
 
 import (
 	"maps"
+	"slices"
 	"time"
 
 	"missingos/srv/dc/file"
@@ -86,8 +87,9 @@ type longNames struct {
 	files   map[file.Ino]*longName // those that are held
 	closed  map[file.Ino]struct{}  // the directories with doubts
 	flights map[uint32]*flight     // by thread
-	moving  map[Place]int          // renames that are under way
+	moving  map[Place]int          // names that a request of this connection is removing or moving
 	resting map[file.Ino]time.Time // directories that get no long names until then
+	rests   time.Time              // the same for all
 	count   int
 }
 
@@ -112,7 +114,7 @@ func (l *longNames) isClosed(dir file.Ino) bool {
 
 // mayPromise tells whether p may be promised as the name of ino, and whether that needs a new record.
 func (l *longNames) mayPromise(p Place, ino file.Ino, now time.Time) (may, isNew bool) {
-	if l.isClosed(p.Dir) || l.moving[p] > 0 || now.Before(l.resting[p.Dir]) {
+	if l.isClosed(p.Dir) || l.moving[p] > 0 || now.Before(l.resting[p.Dir]) || now.Before(l.rests) {
 		return false, false
 	}
 	n := l.at(p)
@@ -149,7 +151,7 @@ func (l *longNames) promiseName(r Record, thread uint32, request uint64, now tim
 // after an open is not: a file that is only ever opened would pay for their withdrawal each time.
 func (l *longNames) promiseAttrs(ino file.Ino, thread uint32, request uint64, now time.Time) *longName {
 	n := l.files[ino]
-	if n == nil {
+	if n == nil || l.moving[n.Place] > 0 {
 		return nil
 	}
 	if n.opened {
@@ -207,6 +209,12 @@ func (l *longNames) loseAll() {
 	}
 }
 
+// rest withdraws all entries, and allows no new ones for a while.
+func (l *longNames) rest(now time.Time) {
+	l.rests = now.Add(shutRest)
+	l.loseAll()
+}
+
 // drain withdraws all entries of a directory, and gives it no new ones for a while.
 func (l *longNames) drain(dir file.Ino, now time.Time) {
 	d := l.dirs[dir]
@@ -254,14 +262,26 @@ func (l *longNames) inherit(r Record, attrs bool) {
 	l.doubt(l.add(r))
 }
 
-// beginMove comes before a rename is sent, and returns the entry that the kernel would move along with the name.
+// beginMove comes before this connection removes or moves a name, and returns its entry, if it has one.
 func (l *longNames) beginMove(from Place) *longName {
 	l.moving[from]++
 	return l.at(from)
 }
 
-// moveTo doubts the place to which the kernel will move an entry. The caller of the rename has that directory locked,
-// so the name is not expired before it is there.
+// sendMove is lose for a file that such a request is about to change. If that concerns its long name, the gate stays
+// open until endMove: the name cannot be expired before, since the caller has the directory locked.
+func (l *longNames) sendMove(ino file.Ino, from []Place) {
+	n := l.files[ino]
+	if n == nil || !slices.Contains(from, n.Place) {
+		l.lose(ino)
+	} else if n.attrs {
+		l.do.withdrawAttrs(n, true)
+		n.attrs = false
+	}
+}
+
+// moveTo doubts the place to which the kernel is about to move an entry. The caller of the rename has that directory
+// locked, so the name is not expired before it is there.
 func (l *longNames) moveTo(to Record, moved *longName) {
 	n := l.at(to.Place)
 	if n == nil {
@@ -281,7 +301,11 @@ func (l *longNames) moveTo(to Record, moved *longName) {
 	}
 }
 
+// endMove comes before the answer to that request, whatever its outcome.
 func (l *longNames) endMove(from Place) {
+	if n := l.at(from); n != nil && n.state == held {
+		l.doubt(n)
+	}
 	if l.moving[from]--; l.moving[from] == 0 {
 		delete(l.moving, from)
 	}

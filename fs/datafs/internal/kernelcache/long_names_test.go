@@ -40,6 +40,8 @@ type nameWorld struct {
 	answers [2]*modelAnswer
 
 	renaming bool // the kernel holds the locks of both directories
+	sent     bool // the rename, after which its files are not leased
+	move     longMove
 	batch    [2][]*longName
 	notified [2]bool
 	records  map[Slot]Record
@@ -147,23 +149,38 @@ func (w *nameWorld) beginRename() bool {
 		return false
 	}
 	w.renaming = true
-	if moved := w.l.beginMove(modelPlaces[0]); moved != nil {
-		w.l.moveTo(w.record(modelPlaces[1], moved.Ino), moved)
+	moved := w.l.beginMove(modelPlaces[0])
+	if w.l.beginMove(modelPlaces[1]); moved != nil {
+		w.move = longMove{moved, w.record(modelPlaces[1], moved.Ino)}
+	}
+	return true
+}
+
+func (w *nameWorld) sendRename() bool {
+	if !w.renaming || w.sent {
+		return false
+	}
+	w.sent = true
+	for _, ino := range w.truth {
+		w.unfit[ino] = true
+		w.l.sendMove(ino, modelPlaces[:])
 	}
 	return true
 }
 
 func (w *nameWorld) endRename() bool {
-	if !w.renaming {
+	if !w.sent {
 		return false
 	}
-	if w.truth[0] != 0 { // whichever file has the name by now
-		w.change(w.truth[0])
-		w.change(w.truth[1])
-		w.truth, w.entries = [2]file.Ino{0, w.truth[0]}, [2]*modelEntry{nil, w.entries[0]}
+	if w.move.moved != nil {
+		w.l.moveTo(w.move.to, w.move.moved)
 	}
 	w.l.endMove(modelPlaces[0])
-	w.renaming = false
+	w.l.endMove(modelPlaces[1])
+	if w.truth[0] != 0 { // whichever file has the name by now
+		w.truth, w.entries = [2]file.Ino{0, w.truth[0]}, [2]*modelEntry{nil, w.entries[0]}
+	}
+	w.renaming, w.sent, w.move = false, false, longMove{}
 	return true
 }
 
@@ -211,6 +228,7 @@ func (w *nameWorld) crash() bool {
 		w.wake(thread)
 	}
 	w.answers, w.batch, w.notified, w.renaming = [2]*modelAnswer{}, [2][]*longName{}, [2]bool{}, false
+	w.sent, w.move = false, longMove{}
 	w.l = newLongNames(w)
 	for _, slot := range slices.Sorted(maps.Keys(w.records)) {
 		w.l.inherit(w.records[slot], true)
@@ -239,7 +257,7 @@ func (w *nameWorld) fault() string {
 			return "attributes have not been withdrawn"
 		}
 	}
-	if len(w.records) != w.l.count {
+	if len(w.records) != w.l.count+int(min(w.move.to.Slot, 1)) {
 		return "a slot is lost"
 	}
 	return w.misuse
@@ -247,7 +265,7 @@ func (w *nameWorld) fault() string {
 
 func (w *nameWorld) state() string {
 	var b strings.Builder
-	fmt.Fprint(&b, w.last, w.truth, w.attrs, w.unfit, w.open, w.renaming, w.notified)
+	fmt.Fprint(&b, w.last, w.truth, w.attrs, w.unfit, w.open, w.renaming, w.sent, w.move.to.Ino, w.notified)
 	for i, p := range modelPlaces {
 		fmt.Fprint(&b, w.entries[i], len(w.batch[i]), w.now.Before(w.l.resting[p.Dir]))
 		if n := w.l.at(p); n != nil {
@@ -267,6 +285,7 @@ func (w *nameWorld) state() string {
 func TestLongNamesInEveryShortOrder(t *testing.T) {
 	events := []event[*nameWorld]{
 		{"a rename begins", (*nameWorld).beginRename},
+		{"it is sent", (*nameWorld).sendRename},
 		{"it ends", (*nameWorld).endRename},
 		{"the first file is written", func(w *nameWorld) bool { w.change(1); return true }},
 		{"it is opened or closed", func(w *nameWorld) bool {

@@ -151,21 +151,21 @@ func (k *Cache) expire(l *longEntries, dir file.Ino, batch []*longName) (sent bo
 		}
 		waiting := k.findCalls(l)
 		before := oldest
-		oldest = l.link.OldestRequest(waiting)
+		oldest = l.link.OldestRequest(dir, waiting)
 		if unexplained++; oldest != 0 && oldest == before { // its thread may be the holder
 			unexplained = 0
 		}
 		k.withdraw(func(now time.Time) {
 			waiters := len(l.gates.waiters)
-			refusedAt := l.gates.blocked(dir, now)
+			refused := l.gates.blocked(dir, now)
 			if len(l.gates.waiters) == waiters && unexplained >= deadlockLooks {
-				refusedAt = l.gates.deadlocked(now)
+				refused = l.gates.deadlocked(now)
 			}
 			if len(l.gates.waiters) < waiters {
 				unexplained = 0
 			}
-			for _, dir := range refusedAt { // so that the repeated call meets no new doubt there
-				l.drain(dir, now)
+			if refused { // the repeated call must meet no new doubt
+				l.rest(now)
 			}
 		})
 	}

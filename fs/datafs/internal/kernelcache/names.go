@@ -126,13 +126,17 @@ type NameChange struct {
 	kernel *Cache
 	dir    file.Ino
 	name   string
+
+	long   *longEntries
+	leaves []Place // the names that it removes or moves
+	moves  []longMove
 }
 
 type nameChangeKey struct{}
 
 // ChangeName begins a change, which must be made with the returned ctx, and then ended.
 func (k *Cache) ChangeName(ctx context.Context, dir file.Ino, name string) (context.Context, *NameChange) {
-	c := &NameChange{k, dir, name}
+	c := &NameChange{kernel: k, dir: dir, name: name}
 	return context.WithValue(ctx, nameChangeKey{}, c), c
 }
 
@@ -158,6 +162,7 @@ func (c *NameChange) sendingLocked(d *keptInode, now time.Time) {
 func (c *NameChange) End(st *fuse.Status) {
 	k := c.kernel
 	k.withdraw(func(now time.Time) {
+		c.endLongLocked()
 		d := k.inodes[c.dir]
 		if d == nil {
 			return

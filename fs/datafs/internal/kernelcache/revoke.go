@@ -80,7 +80,11 @@ func (c *Set) Changing(ctx context.Context, inos []file.Ino) {
 	for _, k := range c.all() {
 		k.withdraw(func(now time.Time) {
 			for _, ino := range inos {
-				k.loseLongLocked(ino)
+				if k == origin && change != nil && k.long != nil {
+					k.long.sendMove(ino, change.leaves)
+				} else {
+					k.loseLongLocked(ino)
+				}
 				switch n := k.inodes[ino]; {
 				case n == nil:
 				case k != origin:
@@ -92,6 +96,13 @@ func (c *Set) Changing(ctx context.Context, inos []file.Ino) {
 				}
 			}
 		})
+	}
+}
+
+// RevokeLong withdraws the long entries of all connections.
+func (c *Set) RevokeLong() {
+	for _, k := range c.all() {
+		k.RevokeLong()
 	}
 }
 

@@ -22,7 +22,7 @@ type Device = interface {
 	// Serves tells whether the answer to a request has not been sent yet.
 	Serves(request uint64) bool
 	// OldestRequest is that of kernelcache.Link.
-	OldestRequest(except []uint32) uint64
+	OldestRequest(dir uint64, except []uint32) uint64
 }
 
 // A Link is the kernelcache.Link of a connection.
@@ -117,7 +117,7 @@ func (l *Link) Generation() (generation uint64, ready bool) {
 	if a == nil {
 		return 0, false
 	}
-	return l.node.cfg.Policy() + a.number, a.Ready() // both only grow
+	return l.node.cfg.Policy() + a.number, a.Ready() && l.node.cfg.Enabled() // the two numbers only grow
 }
 
 // Record implements kernelcache.Link.
@@ -232,4 +232,6 @@ func (l *Link) CallOf(thread uint32) kernelcache.Call {
 }
 
 // OldestRequest implements kernelcache.Link.
-func (l *Link) OldestRequest(except []uint32) uint64 { return l.device.OldestRequest(except) }
+func (l *Link) OldestRequest(dir file.Ino, except []uint32) uint64 {
+	return l.device.OldestRequest(uint64(dir), except)
+}
