@@ -32,7 +32,8 @@ func TestARemovedNodeIsNeitherListedNorCounted(t *testing.T) {
 		c.nodes[1].wire.cut.Store(true)
 		time.Sleep(time.Minute)
 		c.awaitWhy("nowhere", "of 2 nodes, 1 down or draining, 1 without rack")
-		if loads, err := c.jobs.Loads(c.t.Context(), 0); err != nil || len(loads) != 2 || loads[0].Node.Id != 2 {
+		loads, err := c.jobs.Loads(c.t.Context(), 0) // in the order in which they have registered
+		if err != nil || len(loads) != 2 || min(loads[0].Node.Id, loads[1].Node.Id) != 2 {
 			c.t.Errorf("the nodes are %v (%v), want the one that is down and the one that is up", loads, err)
 		}
 		tasks, _, err := c.jobs.Tasks(c.t.Context(), c.job("everywhere").Id, 0, 2)
