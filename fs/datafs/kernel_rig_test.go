@@ -113,7 +113,7 @@ func (n *countedNode) costs(t *testing.T, most int64, do func()) {
 	})
 }
 
-// A taskMount is a connection as the task driver makes it. Use it through package unix: os would poll its files.
+// A taskMount is a connection as the task driver makes it.
 type taskMount struct {
 	data   string
 	device int
@@ -134,11 +134,21 @@ func (n *countedNode) guest(t *testing.T, g *synth.Guest) *taskMount {
 	check(t, unix.Mount("dc", dir, "fuse.dc", 0, options+strconv.Itoa(m.device)))
 	m.data, g.Root = dir+"/data", dir
 	m.serve(t, n, nil)
+	refusePolls(t, dir)
 	t.Cleanup(func() {
 		check(t, unix.Unmount(dir, unix.MNT_FORCE|unix.MNT_DETACH))
 		m.served.Close()
 	})
 	return m
+}
+
+// refusePolls has the kernel send the first POLL of a task's connection, which is refused, so that it sends no other.
+// Package os polls in a call that a garbage collection waits for, and that would stop the goroutine that answers it.
+func refusePolls(t *testing.T, root string) {
+	t.Helper()
+	fd := openOnce(t, root+"/.go-fuse-epoll-hack", unix.O_RDONLY) // which go-fuse answers itself
+	_, _ = unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
+	_ = unix.Close(fd) // nothing was written
 }
 
 func (m *taskMount) serve(t *testing.T, n *countedNode, left []byte) {

@@ -104,6 +104,7 @@ func mountLong(t *testing.T, enabled bool, set func(*datafs.Config), opts ...dat
 		check(t, unix.Unmount(root, unix.MNT_FORCE|unix.MNT_DETACH))
 		served.Close()
 	})
+	refusePolls(t, root)
 	n.task = root + "/data"
 	return n
 }
@@ -137,15 +138,7 @@ func (n *longNode) keep(t *testing.T, paths ...string) {
 	}
 }
 
-// putFile is os.WriteFile without package os, which would poll the files of a task.
-func putFile(path, content string) error {
-	fd, err := unix.Open(path, unix.O_CREAT|unix.O_TRUNC|unix.O_WRONLY|unix.O_CLOEXEC, 0o644)
-	if err != nil {
-		return err
-	}
-	_, err = unix.Write(fd, []byte(content))
-	return errors.Join(err, unix.Close(fd))
-}
+func putFile(path, content string) error { return os.WriteFile(path, []byte(content), 0o644) }
 
 func sightOf(fd int) string {
 	var st unix.Stat_t

@@ -162,6 +162,7 @@ func (n *restartingNode) runGuest(t *testing.T, g *synth.Guest) *taskMount {
 	check(t, unix.Mount("dc", dir, "fuse.dc", 0, options+strconv.Itoa(m.device)))
 	m.data, g.Root, n.tasks = dir+"/data", dir, append(n.tasks, m)
 	n.serve(t, m, nil)
+	refusePolls(t, dir)
 	t.Cleanup(func() {
 		if slices.Contains(n.tasks, m) {
 			check(t, unix.Unmount(dir, unix.MNT_FORCE|unix.MNT_DETACH))
