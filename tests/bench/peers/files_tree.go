@@ -57,7 +57,8 @@ func (t *attempt) tree() error {
 		{"find -newer", t.program("find", append(dirs, "-newer", t.there+"/stamp")...)},
 		{"grep -r", t.program("grep", append([]string{"-r", "^package "}, dirs...)...)},
 	} {
-		if err := errors.Join(step.run(), sleep(t.ctx, pause)); err != nil {
+		// Twice, since the kernel keeps the pages of a small file only from its second scan on.
+		if err := errors.Join(step.run(), step.run(), sleep(t.ctx, pause)); err != nil {
 			return err
 		}
 		start := time.Now()
