@@ -70,7 +70,6 @@ type connection struct {
 type pendingRequest struct {
 	interrupted bool // by the kernel
 	recalled    bool // it was interrupted in order to be parked
-	poll        bool // go-fuse does not know it, and would have the kernel repeat an interrupt without a pause
 
 	opcode, thread uint32
 	node           uint64
@@ -182,14 +181,14 @@ func (c *connection) admitLocked(h *fuse.InHeader) bool {
 			p.Interrupted = true
 			return false
 		}
-		if p, ok := c.pending[unique]; p.poll {
-			return false
+		if p, ok := c.pending[unique]; p.opcode == opPoll {
+			return false // go-fuse does not know it, and would have the kernel repeat the interrupt without a pause
 		} else if ok {
 			p.interrupted = true
 			c.pending[unique] = p
 		}
 	}
-	c.pending[h.Unique] = pendingRequest{poll: h.Opcode == opPoll, opcode: h.Opcode, thread: h.Pid, node: h.NodeId}
+	c.pending[h.Unique] = pendingRequest{opcode: h.Opcode, thread: h.Pid, node: h.NodeId}
 	return true
 }
 

@@ -237,6 +237,8 @@ func TestTheHolderOfADirectorysLockIsNotKeptAtItsGate(t *testing.T) {
 	for name, call := range map[string]func(root string) error{
 		"mkdir":  func(root string) error { return unix.Mkdir(root+"/d/new", 0o755) },
 		"rename": func(root string) error { return unix.Rename(root+"/source", root+"/d/new") },
+		"link":   func(root string) error { return unix.Link(root+"/source", root+"/d/new") },
+		"bind":   func(root string) error { return bindAt(root+"/d", "new") }, // the kernel does not repeat it
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -250,11 +252,48 @@ func TestTheHolderOfADirectorysLockIsNotKeptAtItsGate(t *testing.T) {
 				}
 			}))
 			check(t, errors.Join(call(n.here), removeOnce()))
-			if got := sight(n.here + "/d/f"); got != absent || n.refusals.Load() != 1 {
+			if got := sight(n.here + "/d/f"); got != absent || n.refusals.Load() > 1 {
 				t.Errorf("the removed file shows %s, after %d refusals", got, n.refusals.Load())
 			}
 		})
 	}
+}
+
+// The kernel's stack does not show that open has ended its walk, so the call is refused and repeated.
+func TestACreatorThatHoldsADirectorysLockIsNotKeptAtItsGate(t *testing.T) {
+	t.Parallel()
+	n := mountLong(t, true, nil)
+	n.quietFiles(t, "/d/f")
+	check(t, os.Mkdir(n.other+"/d/new", 0o755))
+	n.keep(t, n.here+"/d/f")
+	// A name that the kernel knows is looked up before the lock is taken.
+	check(t, errors.Join(lstatErr(n.here+"/d/new"), unix.Rmdir(n.other+"/d/new")))
+	removeOnce := sync.OnceValue(func() error { return unix.Unlink(n.other + "/d/f") })
+	n.afterLookup.Store(new(func(name string) {
+		if name == "new" {
+			_ = removeOnce() // checked below
+		}
+	}))
+	check(t, errors.Join(putFile(n.here+"/d/new", ""), removeOnce()))
+	if got := sight(n.here + "/d/f"); got != absent || n.refusals.Load() > 1 {
+		t.Errorf("the removed file shows %s, after %d refusals", got, n.refusals.Load())
+	}
+	t.Log(n.refusals.Load(), "calls were repeated")
+}
+
+// bindAt makes a socket in a directory, whose path may be too long for an address.
+func bindAt(dir, name string) error {
+	at, err := unix.Open(dir, unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(at)
+	socket, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(socket)
+	return unix.Bind(socket, &unix.SockaddrUnix{Name: fmt.Sprintf("/proc/self/fd/%d/%s", at, name)})
 }
 
 // setxattr locks its directory without a walk through it.
@@ -266,8 +305,8 @@ func TestAnUnusualHolderOfADirectorysLockIsNotKeptAtItsGate(t *testing.T) {
 	dir := open(t, n.here+"/d", unix.O_PATH, 0)
 	check(t, unix.Unlink(n.other+"/d/f"))
 	check(t, unix.Setxattr(fmt.Sprint("/proc/self/fd/", dir), "user.a", []byte("b"), 0))
-	if got := sight(n.here + "/d/f"); got != absent {
-		t.Errorf("the removed file shows %s", got)
+	if got := sight(n.here + "/d/f"); got != absent || n.refusals.Load() != 0 {
+		t.Errorf("the removed file shows %s, after %d refusals", got, n.refusals.Load())
 	}
 }
 

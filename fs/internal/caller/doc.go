@@ -8,7 +8,8 @@
 // A caller holds locks of the kernel while it waits for the daemon, so a read of /proc can deadlock:
 //
 //   - status and comm take none of those locks.
-//   - stat and the links in fd wait for an execve(2), which may wait for a flush. So does syscall before Linux 5.7.
+//   - stat and the links in fd wait for an execve(2), which may wait for a flush. So do syscall and stack before
+//     Linux 5.7.
 //   - maps, cmdline and environ wait for a lock that a page fault may hold.
 //   - The fdinfo of an epoll instance waits for its POLL, and stat(2) of fd/N sends a request to the file's mount.
 //

@@ -23,7 +23,9 @@ const (
 	maxKept  = 131_072 // inodes; beyond it nothing new is promised
 	maxGuest = 16_384  // the same for a task, of which a node may have hundreds
 
-	notifyMinor = 32 // of the protocol (Linux 5.10): from here on a notification makes the kernel discard attributes that are in flight
+	// From this minor version of the protocol on (Linux 5.10), a notification makes the kernel discard attributes that
+	// are in flight.
+	notifyMinor = 32
 )
 
 // Opcodes, from linux/fuse.h.

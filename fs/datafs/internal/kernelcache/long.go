@@ -16,10 +16,10 @@ import (
 
 const (
 	// A long promise needs a lease with promiseLeft to go. The daemon withdraws all below lapseLeft, and the notifier
-	// withdraws their attributes at GuardLeft if the daemon has not.
+	// withdraws their attributes at guardLeft if the daemon has not.
 	promiseLeft = time.Second
 	lapseLeft   = 700 * time.Millisecond
-	GuardLeft   = 500 * time.Millisecond
+	guardLeft   = 500 * time.Millisecond
 )
 
 // A Link does the I/O for the long entries of a connection. Only the methods that say so may block.
@@ -179,7 +179,7 @@ func (k *Cache) checkLeasesLocked() {
 		holds = holds && lease.Valid() && lease.Generation() == generation // Valid has it renewed
 	}
 	if holds && least >= lapseLeft && len(l.files) > 0 {
-		l.link.GuardAfter(least - GuardLeft)
+		l.link.GuardAfter(least - guardLeft)
 		return
 	}
 	clear(l.leases)

@@ -21,7 +21,7 @@ type CallKind uint8
 const (
 	OtherCall   CallKind = iota // not known
 	Walks                       // it uses names, and holds no lock meanwhile
-	UsesNoName                  // it works on an open directory
+	UsesNoName                  // it works on an open directory, or has resolved its names
 	ChangesName                 // it walks, then locks and asks again. After ESTALE the kernel repeats it, once.
 )
 

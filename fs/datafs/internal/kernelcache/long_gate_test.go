@@ -24,6 +24,7 @@ const (
 type modelThread struct {
 	kind     CallKind
 	locks    bool // if its kind is OtherCall
+	shown    bool // its stack tells whether it walks
 	step     int
 	waiter   *waiter
 	repeated bool // after ESTALE, so it looks each name up again
@@ -57,6 +58,9 @@ func (w *gateWorld) advance(i int) bool {
 	case w.closed:
 		t.waiter = w.g.arrive(uint32(i+1), gatedDir)
 		t.waiter.call = &Call{Kind: t.kind, ID: "the same each time"}
+		if t.shown {
+			t.waiter.call.Kind = map[int]CallKind{walking: Walks, checking: UsesNoName}[t.step]
+		}
 	default:
 		w.passed(t)
 	}
@@ -105,7 +109,7 @@ func (w *gateWorld) deliver(refused bool) (some bool) {
 			w.passed(t)
 			continue
 		}
-		if t.kind != OtherCall && (t.repeated || t.kind != ChangesName) {
+		if t.shown || t.kind != OtherCall && (t.repeated || t.kind != ChangesName) {
 			w.broken = "a program sees ESTALE"
 		}
 		w.end(t)
@@ -158,7 +162,10 @@ func (w *gateWorld) state() string {
 
 func TestAGateInEveryOrder(t *testing.T) {
 	changes, stats, lists := modelThread{kind: ChangesName}, modelThread{kind: Walks}, modelThread{kind: UsesNoName}
+	binds := modelThread{locks: true, shown: true}
 	for name, threads := range map[string][]modelThread{
+		"two binds and a change":   {binds, binds, changes},
+		"a bind and unknown calls": {binds, {locks: true}, {}},
 		"three changes":            {changes, changes, changes},
 		"a change, stat and ls":    {changes, stats, lists},
 		"two changes and stat":     {changes, changes, stats},

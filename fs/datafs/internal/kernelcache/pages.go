@@ -20,7 +20,8 @@ func Quiet(a file.Attr, now time.Time) bool {
 	return a.Mode&file.TypeMask == file.Regular && now.Sub(time.Unix(0, a.Ctime)) > quietAfter
 }
 
-// Opened notes that an open found a. If that was on its way for long, later attributes may be promised, under which the kernel would read its content without asking.
+// Opened notes that an open found a. If that was on its way for long, later attributes may be promised, under which the
+// kernel would read its content without asking.
 func (k *Cache) Opened(a file.Attr) {
 	if leased, left := k.leases.Leased(a.Ino); left <= 0 || leased.Version != a.Version {
 		k.stir(a.Ino)

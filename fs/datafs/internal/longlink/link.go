@@ -220,13 +220,13 @@ func (l *Link) hasRun(thread uint32, now run) bool {
 func (l *Link) CallOf(thread uint32) kernelcache.Call {
 	c := caller.CallOf(thread)
 	call := kernelcache.Call{ID: c.String()}
-	switch {
-	case c.OnlyWalks():
+	switch walked := caller.HasWalked(thread); {
+	case c.OnlyWalks() || walked == caller.No:
 		call.Kind = kernelcache.Walks
+	case c.UsesNoName() || walked == caller.Yes:
+		call.Kind = kernelcache.UsesNoName
 	case c.ChangesName():
 		call.Kind = kernelcache.ChangesName
-	case c.UsesNoName():
-		call.Kind = kernelcache.UsesNoName
 	}
 	return call
 }

@@ -53,7 +53,7 @@ func Open(cfg Config) (*Node, error) {
 		return nil, dc.Wrap(err, "read the table of long entries", cfg.Path)
 	}
 	_, timed := caller.RunTime(uint32(os.Getpid()))
-	n.able = timed && caller.SeesCalls() && len(cfg.Shim) > 0
+	n.able = timed && caller.SeesCalls() && caller.SeesStacks() && len(cfg.Shim) > 0
 	n.forget = time.AfterFunc(2*kernelcache.LongFor, func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
