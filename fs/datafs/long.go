@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/datafs/internal/dbindex"
+	"missingos/fs/datafs/internal/host"
 	"missingos/fs/datafs/internal/longlink"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -55,7 +56,7 @@ func (f *FS) AttachDevice(settings *fuse.InitIn, device longlink.Device) {
 	}
 	link, left := f.longLinks.Link(key.Sum64(), device, f.takenOver)
 	f.longLink = link
-	f.kernel.AttachLong(link, left)
+	f.kernel.AttachLong(host.Link(link, device), left)
 }
 
 // detachLong comes when the connection is served no more, and before it leaves the node's kernelcache.Set.

@@ -29,6 +29,7 @@ type daemon struct {
 	own, task *datafs.FS
 	leave     func() map[uint64]uint32
 	marks     io.Closer
+	table     io.Closer // of long entries
 }
 
 // A connection is a FUSE connection, which outlives its daemons. It does for restarts what package fs does.
@@ -37,6 +38,7 @@ type connection struct {
 	node      dc.NodeID
 	name      string
 	dropDelay [2]time.Duration // see kernel
+	dcache    *dcache          // if the plan has long entries
 
 	// They change only while the connection is paused.
 	fs   *datafs.FS
@@ -68,6 +70,9 @@ func (w *world) boot(node dc.NodeID) {
 			dropDelay: [2]time.Duration{w.delays.upTo(1 + w.plan.dropDelay), w.delays.upTo(1 + w.plan.dropDelay)},
 		}
 		c.resumed, w.connections[c.name] = sync.NewCond(&c.mu), c
+		if w.plan.long {
+			c.dcache = newDcache(c)
+		}
 		if w.plan.quiet { // cached handles need a mount that the daemon finds
 			w.must(os.Mkdir(filepath.Join(w.dir, c.name), 0o755))
 		}
@@ -76,7 +81,7 @@ func (w *world) boot(node dc.NodeID) {
 	w.t.Cleanup(func() {
 		d := w.daemons[node]
 		d.leave()
-		w.must(errors.Join(d.own.Close(context.Background()), d.marks.Close()))
+		w.must(errors.Join(d.own.Close(context.Background()), d.marks.Close(), d.table.Close()))
 	})
 }
 
@@ -92,16 +97,23 @@ func (w *world) startDaemon(node dc.NodeID, left *handover.State, saved [2]json.
 	if left != nil {
 		d.service.Resume(left)
 	}
-	d.own = datafs.New(datafs.Config{
+	config := datafs.Config{
 		Service: d.service, Node: node, Path: filepath.Join(w.dir, own.name, "data"), Door: door, Inherited: left,
 		QuietPages: w.plan.quiet,
-	})
+	}
 	var err error
+	if d.table = io.NopCloser(nil); w.plan.long {
+		config.Auth = &w.policy
+	}
+	if d.own = datafs.New(config); w.plan.long {
+		d.table, err = d.own.KeepLongEntries(w.tableOf(node), true)
+		w.must(err)
+	}
 	d.marks, err = d.own.Recover(filepath.Join(w.dir, own.name+".marks"), task.kill)
 	w.must(err)
 	own.attach(d.own, door, left, saved[0])
 
-	guest := &synth.Guest{Root: filepath.Join(w.dir, task.name), Adopted: left != nil}
+	guest := &synth.Guest{Root: filepath.Join(w.dir, task.name), Adopted: task.fs != nil}
 	if w.plan.attempts {
 		guest.Attempt = &work.Attempt{Job: 1, Number: task.attempt.Load()}
 	}
@@ -132,7 +144,7 @@ func (w *world) restart(node dc.NodeID, gap time.Duration) {
 	err = errors.Join(err, old.own.Close(ctx), old.service.Stop(ctx), old.own.SaveLosses(left),
 		old.service.Suspend(ctx, left))
 	old.service.Close()
-	if err = errors.Join(err, old.marks.Close()); err != nil {
+	if err = errors.Join(err, old.marks.Close(), old.table.Close()); err != nil {
 		w.t.Errorf("the restart of %s: %v", node, err)
 	}
 	w.history.note(node.String(), "no daemon for %v", gap)
@@ -141,13 +153,21 @@ func (w *world) restart(node dc.NodeID, gap time.Duration) {
 	w.startDaemon(node, left, saved)
 }
 
-// attach has a daemon serve the connection. left is nil for the first.
+// attach has a daemon serve the connection. left is nil for the first, and after a crash.
 func (c *connection) attach(fs *datafs.FS, door *synth.Door, left *handover.State, saved json.RawMessage) {
 	c.mu.Lock()
+	inherited := c.fs != nil
 	c.fs, c.door, c.ended, door.Waits = fs, door, make(chan struct{}), c.noteWait
 	c.mu.Unlock()
 	linux66 := fuse.InitIn{Major: 7, Minor: 39, Flags: fuse.CAP_INIT_EXT, Flags2: fuse.CAP_DIRECT_IO_ALLOW_MMAP >> 32}
-	fs.Attach(&linux66, c.notify, left != nil, false)
+	if c.dcache == nil {
+		fs.Attach(&linux66, c.notify, inherited, false)
+	} else {
+		linux66.Flags2 |= fuse.CAP_HAS_EXPIRE_ONLY >> 32
+		device := c.dcache.newDevice()
+		fs.Attach(&linux66, device.notify, inherited, inherited && left == nil)
+		fs.AttachDevice(&linux66, device)
+	}
 	if left != nil {
 		fs.Resume(saved, left.Resuming())
 	}

@@ -6,6 +6,9 @@
 // (network_test.go). The calls are recorded (history_test.go) and then checked (model_test.go, causes_test.go).
 // In quiet_test.go, programs that read file after file use it between the changes.
 //
+// In long_test.go, processes change and look at old files by their names (names_test.go), of which the kernel has long
+// entries. Daemons are paused and killed beside a notifier (notifier_test.go), and the policy changes.
+//
 // Other seeds have processes (user_test.go) share a database as LMDB and SQLite do (lmdb_test.go, sqlite_test.go),
 // while daemons also restart (daemon_test.go). What they see is checked as they run (database_test.go).
 package sim

@@ -52,6 +52,7 @@ type plan struct {
 	outages   []outage
 	roles     []role
 	quiet     bool          // readers may get quiet handles
+	long      bool          // the kernels may get long entries
 	attempts  bool          // tasks have them, so the daemon can end a task
 	latency   time.Duration // that each call between nodes may take in addition
 }

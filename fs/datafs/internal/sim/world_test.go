@@ -40,6 +40,7 @@ type world struct {
 	kernels     map[string]*kernel  // of the file "f", by connection
 	scanned     file.Ino            // an empty file, if the plan has quiet handles
 	processes   int
+	policy      simplePolicy // if the plan has long entries
 
 	firstFault chan struct{} // closed by noteFault
 	noteFault  func()
@@ -62,7 +63,11 @@ func newWorld(t *testing.T, p plan, d *dice) *world {
 	over := func(from, _ dc.NodeID, cc grpc.ClientConnInterface) grpc.ClientConnInterface {
 		return line{cc, w, from}
 	}
-	w.cluster = datatest.New(t, nodes, datatest.Groups(1), datatest.LongLeases(), datatest.Over(over))
+	leases := datatest.LongLeases()
+	if p.long {
+		host.Link, leases = newNotifier, datatest.Leases(longLease)
+	}
+	w.cluster = datatest.New(t, nodes, datatest.Groups(1), leases, datatest.Over(over))
 	for _, node := range w.cluster.Nodes() {
 		w.boot(node)
 	}
