@@ -83,6 +83,7 @@ func mountCounted(t *testing.T, service datafs.Service, options ...func(*datafs.
 	data := datafs.New(files)
 	n.files = data
 	cfg := fs.Config{Mountpoint: dir, Node: 1, Door: door, Data: countedFS{data, &n.probe}, KillPriv: true}
+	cfg.Auth, _ = files.Auth.(synth.Auth)
 	cfg.DataGuest = func(door *synth.Door, left map[uint64]uint32) (fuse.RawFileSystem, func() map[uint64]uint32) {
 		guest, leave := data.Guest(door, left)
 		n.lastGuest = guest.(*datafs.FS)

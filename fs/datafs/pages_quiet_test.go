@@ -18,6 +18,7 @@ import (
 	"missingos/fs/datafs/internal/pagecache"
 	"missingos/fs/synth"
 	"missingos/srv/data/datatest"
+	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
 )
@@ -228,6 +229,36 @@ func TestQuietSmallFilesShowEachChangeAtOnce(t *testing.T) {
 	}
 	for _, run := range cases {
 		run()
+	}
+}
+
+// doorAuth is a changingAuth that also checks open descriptors.
+type doorAuth struct{ *changingAuth }
+
+func (a doorAuth) Identify(p dc.Principal) dc.Principal { return p }
+func (a doorAuth) Changed() <-chan struct{}             { return nil }
+
+func (a doorAuth) AuthorizeBelow(p dc.Principal, verb dc.Verb, path string) error {
+	return a.Authorize(p, verb, path)
+}
+
+func TestAQuietHandleIsCheckedAfterAChangeOfThePolicy(t *testing.T) {
+	auth := &changingAuth{}
+	n := newQuietNode(t, quietPages, func(cfg *datafs.Config) { cfg.Auth = doorAuth{auth} })
+	write(t, n.other+"/f", pattern(quietBytes))
+	dir := fmt.Sprint("/proc/self/fd/", open(t, n.data, unix.O_PATH, 0))
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	check(t, unix.Setfsuid(1234)) // root would count as the daemon
+	defer func() { check(t, unix.Setfsuid(0)) }()
+	fd := openQuiet(t, dir, "/f")
+	defer unix.Close(fd)
+	auth.closed.Store(true)
+	defer auth.closed.Store(false)
+	auth.generation.Add(1)
+	time.Sleep(kernelcache.KeptMost)
+	if _, err := unix.Pread(fd, make([]byte, 1), 0); err != unix.EACCES {
+		t.Errorf("read: %v, want EACCES", err)
 	}
 }
 
