@@ -104,6 +104,9 @@ func (r *request) delete(id types.ObjectIdentifier) error {
 	}
 	if err == nil {
 		err = r.syncDir(dir)
+		if name == "" && r.removeEmptyDir(path, r.deletable) {
+			path, _ = parentOf(path)
+		}
 		r.prune(path)
 	}
 	if absent(err) {
@@ -175,7 +178,9 @@ func (r *request) prune(path string) {
 	}
 }
 
-func (r *request) pruneOne(path string) bool {
+func (r *request) pruneOne(path string) bool { return r.removeEmptyDir(path, r.implicit) }
+
+func (r *request) removeEmptyDir(path string, may func(dir, parent file) bool) bool {
 	above, name := parentOf(path)
 	parent, err := r.bucket.open(above, unix.O_PATH|unix.O_DIRECTORY)
 	if err != nil {
@@ -195,7 +200,7 @@ func (r *request) pruneOne(path string) bool {
 		return false
 	}
 	defer l.release()
-	return r.implicit(dir, parent) && unix.Unlinkat(parent.fd(), name, unix.AT_REMOVEDIR) == nil
+	return may(dir, parent) && unix.Unlinkat(parent.fd(), name, unix.AT_REMOVEDIR) == nil
 }
 
 // empty reads as little of a directory as it can.
@@ -214,13 +219,22 @@ func (f file) empty() bool {
 // implicit tells whether a directory is not an object, and has no owner, permissions or settings of its own. Under a
 // default ACL its owner is only whoever has written there first.
 func (r *request) implicit(dir, parent file) bool {
+	return r.isOrdinary(dir, parent, func(mode uint32) bool { return mode&0o1777 == 0o777&^Umask })
+}
+
+// deletable is implicit for a directory whose own key is deleted. Its mode may be that of any umask.
+func (r *request) deletable(dir, parent file) bool {
+	return r.isOrdinary(dir, parent, func(mode uint32) bool { return mode&0o1700 == 0o700 })
+}
+
+func (r *request) isOrdinary(dir, parent file, plainMode func(uint32) bool) bool {
 	st, err1 := dir.stat("")
 	marker, err2 := dir.xattr(recordXattr)
 	access, err3 := dir.xattr(accessACL)
 	passed, err4 := dir.xattr(defaultACL)
 	inherited, err5 := parent.xattr(defaultACL)
 	above, err6 := parent.stat("")
-	plain := st.Mode&0o1777 == 0o777&^Umask && (int(st.Uid) == r.user.UID || st.Uid == above.Uid)
+	plain := plainMode(st.Mode) && (int(st.Uid) == r.user.UID || st.Uid == above.Uid)
 	return cmp.Or(err1, err2, err3, err4, err5, err6) == nil && marker == nil && (inherited != nil || plain) &&
 		followsACL(access, inherited) && followsACL(passed, inherited) && !hasSettings(dir)
 }

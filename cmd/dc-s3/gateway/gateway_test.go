@@ -227,6 +227,21 @@ func TestPrivateFilesAndDirectoriesStayPrivate(t *testing.T) {
 	r.must(os.Remove(r.path("private"))) // it is still there, and empty
 }
 
+func TestDeletingItsKeyRemovesADirectoryOfAnyUmask(t *testing.T) {
+	r := newRig(t)
+	for mode, stays := range map[os.FileMode]bool{0o775: false, 0o700: false, 0o777 | os.ModeSticky: true} {
+		r.want("200", "PUT", "/out/monday/k", "")
+		r.must(os.Chmod(r.path("out/monday"), mode))
+		r.want("204", "DELETE", "/out/monday/", "") // it is not empty
+		r.want("204", "DELETE", "/out/monday/k", "")
+		r.want("204", "DELETE", "/out/monday/", "")
+		if _, err := os.Stat(r.path("out")); (err == nil) != stays {
+			t.Errorf("above a directory with the mode %v: %v", mode, err)
+		}
+		r.must(os.RemoveAll(r.path("out")))
+	}
+}
+
 func FuzzSplitKey(f *testing.F) {
 	for _, key := range []string{"a", "a/b/", "/", "a/../b", "a//", ".dc/ctl", "a/.dc-s3.x"} {
 		f.Add(key)

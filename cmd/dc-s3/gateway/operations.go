@@ -52,6 +52,11 @@ const (
 		"x-amz-user-agent x-amz-api-version x-amz-te x-amz-cf-id x-amz-sdk-invocation-id x-amz-sdk-request " +
 		"x-amz-expected-bucket-owner x-amz-request-payer x-amz-mfa x-amz-bypass-governance-retention " +
 		"x-amz-optional-object-attributes x-amz-object-annotation-directive x-amz-checksum-mode"
+	// subresources select another operation than a plain read of an object, or an option of one, in S3.
+	subresources = "accelerate acl analytics annotation* attributes cors delete encryption intelligent-tiering " +
+		"inventory legal-hold lifecycle location logging metadata* metrics notification object-lock " +
+		"ownershipControls policy policyStatus publicAccessBlock renameObject replication requestPayment response-* " +
+		"restore retention select select-type session tagging torrent uploadId uploads versioning versions website"
 	// versitygw tells a client of signature version 2 what to use instead.
 	oldSignatureParameters = "AWSAccessKeyId Signature Expires"
 )
@@ -218,6 +223,7 @@ func (op *operation) checkParameter(name, value string) s3err.S3Error {
 	case name == "encoding-type" && value != "url" && value != "":
 		return apiError(http.StatusBadRequest, "InvalidArgument", "The only encoding-type is url.")
 	case strings.HasPrefix(lower, "x-"), name == "": // S3 leaves these to the client, for its logs
+	case listed("GetObject HeadObject", op.name) && !listed(subresources, name): // such as the ?v=3 of a page's links
 	case !listed(op.selectors, name) && !listed(op.parameters, name) && !listed(oldSignatureParameters, name) &&
 		!listed(contentParameters, lower):
 		return notImplemented("This operation is not supported: " + op.name + " has no parameter " +

@@ -206,6 +206,21 @@ func TestUnknownParametersAndOptionsChangeNothing(t *testing.T) {
 	r.equal(r.contents(), before)
 }
 
+func TestAReadIgnoresParametersThatS3DoesNotKnow(t *testing.T) {
+	r := newRig(t)
+	r.want("200", "PUT", "/k", "a{}")
+	for _, query := range []string{"v=3", "1712345678", "utm_source=mail&fbclid=a%2Fb"} {
+		r.want("200", "HEAD", "/k?"+query, "")
+		if got := r.presigned("GET", "/k?"+query, ""); got.body != "a{}" {
+			t.Errorf("?%s gives %q", query, got.body)
+		}
+	}
+	for _, query := range []string{"v=3&acl", "response-future=1", "uploads"} {
+		r.want("NotImplemented", "GET", "/k?"+query, "")
+	}
+	r.want("NotImplemented", "PUT", "/k?v=3", "")
+}
+
 func (r *rig) presigned(method, target, content string) reply {
 	req, err := http.NewRequest(method, "https://"+r.address+"/bucket"+target, strings.NewReader(content))
 	r.must(err)

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/user"
 	"path/filepath"
 	"strings"
 
@@ -98,11 +99,16 @@ func realPath(path string) (string, error) {
 // expandPath is realPath for a path that may begin with ~ or ~USER.
 func expandPath(path string) (string, error) {
 	first, rest, _ := strings.Cut(path, "/")
-	switch user, tilde := strings.CutPrefix(first, "~"); {
+	name, tilde := strings.CutPrefix(first, "~")
+	switch {
 	case !tilde:
 		return realPath(path)
-	case user == "" || user == os.Getenv("USER"):
+	case name == "" || name == os.Getenv("USER"):
 		return realPath("./" + rest)
 	}
-	return "", fmt.Errorf("%s is not your home directory; give its full path", first)
+	colleague, err := user.Lookup(name) // the sandbox's passwd has the users whom this one may see
+	if err != nil {
+		return "", fmt.Errorf("%s: %w", first, err)
+	}
+	return realPath(colleague.HomeDir + "/" + rest)
 }

@@ -97,7 +97,7 @@ func TestExpandPath(t *testing.T) {
 	check(t, errors.Join(os.MkdirAll("a/b", 0o700), os.Symlink("a/b", "link")))
 	for path, want := range map[string]string{
 		"": home, "~": home, "~ada/a": home + "/a", "~//a": home + "/a", "link/..": home + "/a", "/": "/",
-		"link/new/": home + "/a/b/new", "new/new": "", "~bob/a": "",
+		"link/new/": home + "/a/b/new", "new/new": "", "~no-such-user/a": "", "~root": "/root",
 	} {
 		if got, err := expandPath(path); (err != nil) != (want == "") || err == nil && got != want {
 			t.Errorf("%q: got %q, %v; want %q", path, got, err, want)
