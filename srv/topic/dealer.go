@@ -152,6 +152,7 @@ func (d *dealer) round(ctx context.Context) (time.Duration, error) {
 			return err
 		}
 		round.Backlogs = d.t.cfg.Formats.Check(dc.Format013) == nil
+		round.Statistics = d.t.cfg.Formats.Check(dc.Format016) == nil
 		requests = d.play(round, requests)
 		deal, err = round.End(waiting)
 		return err

@@ -9,11 +9,12 @@
 package command
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -2144,9 +2145,11 @@ type TopicProgress struct {
 	LastLease     uint64                 `protobuf:"varint,3,opt,name=last_lease,json=lastLease,proto3" json:"last_lease,omitempty"`
 	Acked         uint64                 `protobuf:"varint,4,opt,name=acked,proto3" json:"acked,omitempty"`
 	Dead          uint64                 `protobuf:"varint,5,opt,name=dead,proto3" json:"dead,omitempty"`
-	Expired       uint64                 `protobuf:"varint,6,opt,name=expired,proto3" json:"expired,omitempty"`                         // removed from the log before they were acknowledged
-	Timed         bool                   `protobuf:"varint,7,opt,name=timed,proto3" json:"timed,omitempty"`                             // some flights need a leader's attention without any reader asking
-	LastLapsed    uint64                 `protobuf:"varint,8,opt,name=last_lapsed,json=lastLapsed,proto3" json:"last_lapsed,omitempty"` // no later lease has ended but by its holder's word
+	Expired       uint64                 `protobuf:"varint,6,opt,name=expired,proto3" json:"expired,omitempty"`                            // removed from the log before they were acknowledged
+	Timed         bool                   `protobuf:"varint,7,opt,name=timed,proto3" json:"timed,omitempty"`                                // some flights need a leader's attention without any reader asking
+	LastLapsed    uint64                 `protobuf:"varint,8,opt,name=last_lapsed,json=lastLapsed,proto3" json:"last_lapsed,omitempty"`    // no later lease has ended but by its holder's word
+	Redelivered   uint64                 `protobuf:"varint,9,opt,name=redelivered,proto3" json:"redelivered,omitempty"`                    // deliveries after a message's first; format 0.16, like the next
+	LastDeadMs    uint64                 `protobuf:"varint,10,opt,name=last_dead_ms,json=lastDeadMs,proto3" json:"last_dead_ms,omitempty"` // when a message last became dead
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2233,6 +2236,20 @@ func (x *TopicProgress) GetTimed() bool {
 func (x *TopicProgress) GetLastLapsed() uint64 {
 	if x != nil {
 		return x.LastLapsed
+	}
+	return 0
+}
+
+func (x *TopicProgress) GetRedelivered() uint64 {
+	if x != nil {
+		return x.Redelivered
+	}
+	return 0
+}
+
+func (x *TopicProgress) GetLastDeadMs() uint64 {
+	if x != nil {
+		return x.LastDeadMs
 	}
 	return 0
 }
@@ -3034,7 +3051,7 @@ const file_topic_proto_rawDesc = "" +
 	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x12R\x06offset\x12\x1a\n" +
 	"\bmetadata\x18\x03 \x01(\fR\bmetadata\x12/\n" +
-	"\x05stamp\x18\x04 \x01(\v2\x19.dc.command.v1.TopicStampR\x05stamp\"\xf5\x01\n" +
+	"\x05stamp\x18\x04 \x01(\v2\x19.dc.command.v1.TopicStampR\x05stamp\"\xb9\x02\n" +
 	"\rTopicProgress\x12\x14\n" +
 	"\x05round\x18\x01 \x01(\x04R\x05round\x124\n" +
 	"\acursors\x18\x02 \x03(\v2\x1a.dc.command.v1.TopicCursorR\acursors\x12\x1d\n" +
@@ -3045,7 +3062,11 @@ const file_topic_proto_rawDesc = "" +
 	"\aexpired\x18\x06 \x01(\x04R\aexpired\x12\x14\n" +
 	"\x05timed\x18\a \x01(\bR\x05timed\x12\x1f\n" +
 	"\vlast_lapsed\x18\b \x01(\x04R\n" +
-	"lastLapsed\"\xba\x01\n" +
+	"lastLapsed\x12 \n" +
+	"\vredelivered\x18\t \x01(\x04R\vredelivered\x12 \n" +
+	"\flast_dead_ms\x18\n" +
+	" \x01(\x04R\n" +
+	"lastDeadMs\"\xba\x01\n" +
 	"\vTopicCursor\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
@@ -3105,43 +3126,46 @@ func file_topic_proto_rawDescGZIP() []byte {
 	return file_topic_proto_rawDescData
 }
 
-var file_topic_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
-var file_topic_proto_goTypes = []any{
-	(*TopicCommand)(nil),       // 0: dc.command.v1.TopicCommand
-	(*TopicRelease)(nil),       // 1: dc.command.v1.TopicRelease
-	(*TopicSequence)(nil),      // 2: dc.command.v1.TopicSequence
-	(*TopicQuota)(nil),         // 3: dc.command.v1.TopicQuota
-	(*TopicResult)(nil),        // 4: dc.command.v1.TopicResult
-	(*TopicTicket)(nil),        // 5: dc.command.v1.TopicTicket
-	(*TopicPublish)(nil),       // 6: dc.command.v1.TopicPublish
-	(*TopicPart)(nil),          // 7: dc.command.v1.TopicPart
-	(*TopicSettings)(nil),      // 8: dc.command.v1.TopicSettings
-	(*TopicState)(nil),         // 9: dc.command.v1.TopicState
-	(*TopicSet)(nil),           // 10: dc.command.v1.TopicSet
-	(*TopicDrop)(nil),          // 11: dc.command.v1.TopicDrop
-	(*TopicPutGroup)(nil),      // 12: dc.command.v1.TopicPutGroup
-	(*TopicGroupSettings)(nil), // 13: dc.command.v1.TopicGroupSettings
-	(*TopicSeek)(nil),          // 14: dc.command.v1.TopicSeek
-	(*TopicGroup)(nil),         // 15: dc.command.v1.TopicGroup
-	(*TopicSaveMembers)(nil),   // 16: dc.command.v1.TopicSaveMembers
-	(*KafkaMember)(nil),        // 17: dc.command.v1.KafkaMember
-	(*KafkaProtocol)(nil),      // 18: dc.command.v1.KafkaProtocol
-	(*TopicStamp)(nil),         // 19: dc.command.v1.TopicStamp
-	(*TopicCommit)(nil),        // 20: dc.command.v1.TopicCommit
-	(*TopicOffset)(nil),        // 21: dc.command.v1.TopicOffset
-	(*TopicProgress)(nil),      // 22: dc.command.v1.TopicProgress
-	(*TopicCursor)(nil),        // 23: dc.command.v1.TopicCursor
-	(*TopicBacklog)(nil),       // 24: dc.command.v1.TopicBacklog
-	(*TopicDeal)(nil),          // 25: dc.command.v1.TopicDeal
-	(*TopicTrim)(nil),          // 26: dc.command.v1.TopicTrim
-	(*TopicCompact)(nil),       // 27: dc.command.v1.TopicCompact
-	(*TopicRecord)(nil),        // 28: dc.command.v1.TopicRecord
-	(*TopicDeliver)(nil),       // 29: dc.command.v1.TopicDeliver
-	(*TopicGarbage)(nil),       // 30: dc.command.v1.TopicGarbage
-	(*EndTrash)(nil),           // 31: dc.command.v1.EndTrash
-	(*SetSafeguards)(nil),      // 32: dc.command.v1.SetSafeguards
-	(*Safeguards)(nil),         // 33: dc.command.v1.Safeguards
-}
+var (
+	file_topic_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+	file_topic_proto_goTypes  = []any{
+		(*TopicCommand)(nil),       // 0: dc.command.v1.TopicCommand
+		(*TopicRelease)(nil),       // 1: dc.command.v1.TopicRelease
+		(*TopicSequence)(nil),      // 2: dc.command.v1.TopicSequence
+		(*TopicQuota)(nil),         // 3: dc.command.v1.TopicQuota
+		(*TopicResult)(nil),        // 4: dc.command.v1.TopicResult
+		(*TopicTicket)(nil),        // 5: dc.command.v1.TopicTicket
+		(*TopicPublish)(nil),       // 6: dc.command.v1.TopicPublish
+		(*TopicPart)(nil),          // 7: dc.command.v1.TopicPart
+		(*TopicSettings)(nil),      // 8: dc.command.v1.TopicSettings
+		(*TopicState)(nil),         // 9: dc.command.v1.TopicState
+		(*TopicSet)(nil),           // 10: dc.command.v1.TopicSet
+		(*TopicDrop)(nil),          // 11: dc.command.v1.TopicDrop
+		(*TopicPutGroup)(nil),      // 12: dc.command.v1.TopicPutGroup
+		(*TopicGroupSettings)(nil), // 13: dc.command.v1.TopicGroupSettings
+		(*TopicSeek)(nil),          // 14: dc.command.v1.TopicSeek
+		(*TopicGroup)(nil),         // 15: dc.command.v1.TopicGroup
+		(*TopicSaveMembers)(nil),   // 16: dc.command.v1.TopicSaveMembers
+		(*KafkaMember)(nil),        // 17: dc.command.v1.KafkaMember
+		(*KafkaProtocol)(nil),      // 18: dc.command.v1.KafkaProtocol
+		(*TopicStamp)(nil),         // 19: dc.command.v1.TopicStamp
+		(*TopicCommit)(nil),        // 20: dc.command.v1.TopicCommit
+		(*TopicOffset)(nil),        // 21: dc.command.v1.TopicOffset
+		(*TopicProgress)(nil),      // 22: dc.command.v1.TopicProgress
+		(*TopicCursor)(nil),        // 23: dc.command.v1.TopicCursor
+		(*TopicBacklog)(nil),       // 24: dc.command.v1.TopicBacklog
+		(*TopicDeal)(nil),          // 25: dc.command.v1.TopicDeal
+		(*TopicTrim)(nil),          // 26: dc.command.v1.TopicTrim
+		(*TopicCompact)(nil),       // 27: dc.command.v1.TopicCompact
+		(*TopicRecord)(nil),        // 28: dc.command.v1.TopicRecord
+		(*TopicDeliver)(nil),       // 29: dc.command.v1.TopicDeliver
+		(*TopicGarbage)(nil),       // 30: dc.command.v1.TopicGarbage
+		(*EndTrash)(nil),           // 31: dc.command.v1.EndTrash
+		(*SetSafeguards)(nil),      // 32: dc.command.v1.SetSafeguards
+		(*Safeguards)(nil),         // 33: dc.command.v1.Safeguards
+	}
+)
+
 var file_topic_proto_depIdxs = []int32{
 	6,  // 0: dc.command.v1.TopicCommand.publish:type_name -> dc.command.v1.TopicPublish
 	10, // 1: dc.command.v1.TopicCommand.set:type_name -> dc.command.v1.TopicSet

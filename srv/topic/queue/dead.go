@@ -40,7 +40,9 @@ func (r *Round) bury() []*command.TopicPart {
 		if set.GetDeadLetterTopic() != 0 {
 			b.Add(r.letter(f, *m))
 		}
-		q.progress.Dead++
+		if q.progress.Dead++; r.Statistics {
+			q.progress.LastDeadMs = uint64(r.now.UnixMilli())
+		}
 		r.move(f, topic.Done, 0)
 	}
 	if b.Count == 0 {

@@ -54,6 +54,9 @@ func (r *Round) Take(req *dcpb.TopicTakeRequest, who *Reader) (*dcpb.TopicTakeRe
 			break
 		}
 		r.q.progress.LastLease++
+		if r.Statistics && f.Deliveries > 0 {
+			r.q.progress.Redelivered++
+		}
 		f.Deliveries, f.Lease, f.Token = f.Deliveries+1, r.q.progress.LastLease, req.Token
 		r.deliver(out, req, f, who, min(int(req.Count), r.q.Ready()))
 	}

@@ -25,6 +25,8 @@ const flightBytes = 20
 type Round struct {
 	// Backlogs lets the round begin backlogs, which need the format of 0.13.
 	Backlogs bool
+	// Statistics lets it count redeliveries and note the time of dead messages, which need the format of 0.16.
+	Statistics bool
 
 	q          *Queue
 	rd         storage.Reader
