@@ -44,7 +44,7 @@ func (s *Spec) keys() []key {
 		{"volumes", s.volumes(), "by path in the task: {source: /dc/data/PATH} or {local: NAME}, read-only, " +
 			"exclusive, disk, no-copy"},
 		{"ports", portList(&s.Ports), "NAME: NUMBER, 0 for any; the task finds it in PORT_NAME"},
-		{"metrics", text(&s.Metrics, checkPortName), "the name of a port whose /metrics is scraped into /dc/metrics"},
+		{"metrics", s.metrics(), "what is scraped into /dc/metrics: a port's name for its /metrics, or {port, path}"},
 		{"network", s.network(), "host, or private for a network of its own with only the services in connect"},
 		{
 			"connect", peers(&s.Connect, peerName),

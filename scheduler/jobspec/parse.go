@@ -43,8 +43,9 @@ type parser struct {
 	// objection is the first fault that refuses a new spec. Specs that are kept may have it, and must stay readable.
 	objection error
 	// newer is the first setting that release 0.11 cannot read.
-	newer     string
-	unitBLine int // see Submission
+	newer      string
+	newMetrics bool // a line names the path of the metrics, even if a later one replaces it
+	unitBLine  int  // see Submission
 }
 
 // Parse reads a script with directives (it begins with #!) or YAML. The error is a dc.Invalid that names line and
@@ -74,11 +75,7 @@ func parseText(text []byte, m mode) (*parser, error) {
 	case bytes.IndexByte(text, 0) >= 0:
 		return nil, refuse(at{1, 1}, "the spec holds a NUL byte: it is neither a script nor YAML; save it as UTF-8")
 	}
-	s := defaults()
-	p := &parser{
-		spec: s, text: text, keys: s.keys(), mode: m,
-		seen: map[string]at{}, items: map[string]int{}, given: map[string]word{}, options: map[string]option{},
-	}
+	p := newParser(text, m)
 	read := p.yaml
 	if isScript(text) {
 		read = p.script
@@ -90,6 +87,14 @@ func parseText(text []byte, m mode) (*parser, error) {
 		return nil, cmp.Or(p.objection, err)
 	}
 	return p, nil
+}
+
+func newParser(text []byte, m mode) *parser {
+	s := defaults()
+	return &parser{
+		spec: s, text: text, keys: s.keys(), mode: m,
+		seen: map[string]at{}, items: map[string]int{}, given: map[string]word{}, options: map[string]option{},
+	}
 }
 
 func isScript(text []byte) bool { return bytes.HasPrefix(text, []byte("#!")) }
@@ -114,9 +119,9 @@ func (p *parser) find(where at, name string) (*key, error) {
 			first, _, _ := strings.Cut(k.name, ".")
 			known = append(known, first)
 		}
-		name = section
+		return nil, refuse(where, "unknown key %.80q; %s", section, suggestKey(section, slices.Compact(known)))
 	}
-	return nil, refuse(where, "unknown key %.80q; %s", name, suggest(name, slices.Compact(known)))
+	return nil, refuse(where, "unknown key %.80q; %s", name, suggest(name, known))
 }
 
 // section lists the keys of a section; nil if it is none.
@@ -174,6 +179,7 @@ func (p *parser) set(where at, k *key, item string) error {
 	if err := k.set(item); err != nil {
 		return refuse(where, "%s: %v", k.name, err)
 	}
+	p.newMetrics = p.newMetrics || p.spec.MetricsPath != ""
 	if k.form == amountForm {
 		p.noteSize(where, item)
 	}

@@ -2,6 +2,7 @@ package jobspec
 
 import (
 	"encoding/json"
+	"maps"
 	"strings"
 )
 
@@ -48,6 +49,8 @@ func (k *key) schema() object {
 		o["enum"], o["default"] = []string{"kill", "keep"}, items[0]
 	case k.form == volumesForm:
 		o["type"], o["additionalProperties"] = []string{"object", "array", "string"}, fieldsSchema(new(Volume).fields())
+	case k.form == metricsForm:
+		maps.Copy(o, fieldsSchema(new(Spec).metricsFields()))
 	case k.form == routesForm:
 		route := fieldsSchema(new(Route).fields())
 		delete(o, "type")

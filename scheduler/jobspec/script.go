@@ -17,6 +17,14 @@ const (
 
 // script reads the directives in the comments at the head of a script, and warns of those that it does not read.
 func (p *parser) script(text []byte) error {
+	if err := p.scriptLines(text); err != nil {
+		return err
+	}
+	return p.applyOptions()
+}
+
+// scriptLines only collects the options of sbatch.
+func (p *parser) scriptLines(text []byte) error {
 	p.spec.Script = string(text)
 	// #dc lines end at the first line that is not empty and does not begin with #. Those of sbatch end at the first
 	// command. After a second #! come the directives of a script that this one writes.
@@ -56,7 +64,7 @@ func (p *parser) script(text []byte) error {
 			return err
 		}
 	}
-	return p.applyOptions()
+	return nil
 }
 
 var (

@@ -52,6 +52,8 @@ type Spec struct {
 	Metrics string   // the name of the port whose /metrics is scraped
 	Secrets []string // names in /dc/auth/secrets
 
+	MetricsPath string // that is scraped in the place of /metrics, unless it is empty
+
 	OwnUsers bool // a task without an image is root of a user namespace with its owner's range of ids
 	NoPoll   bool // a task's own connection to /dc reports every file as ready
 

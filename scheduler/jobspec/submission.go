@@ -117,6 +117,9 @@ func ReadWithTrees(text []byte, format012 dc.Gate, trees []string) (*Submission,
 	if _, said := kept.seen["poll"]; said {
 		sub.Key016 = "poll"
 	}
+	if kept.spec.MetricsPath != "" || kept.newMetrics {
+		sub.Key016 = "metrics: path"
+	}
 	_, named := p.options["job-name"]
 	sub.Spec, sub.Sbatch = kept.spec, p.obeyed
 	sub.SharedName = (named || p.spec.FromSbatch()) && p.spec.Name != "" && p.spec.Kind == work.Job_BATCH

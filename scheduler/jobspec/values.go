@@ -24,6 +24,7 @@ const (
 	numberForm
 	amountForm // a number, perhaps with a unit
 	flagForm
+	metricsForm // a single value or a mapping; get gives YAML
 	listForm
 	commandForm // a list, or a line for the shell
 	mapForm     // its items are NAME=VALUE

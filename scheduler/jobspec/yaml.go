@@ -92,6 +92,8 @@ func (p *parser) entry(where at, name string, v *yaml.Node) error {
 		return p.setLine(place(v), k, zeroFraction.ReplaceAllString(v.Value, ""))
 	case v.Kind == yaml.ScalarNode:
 		return p.setLine(place(v), k, v.Value)
+	case v.Kind == yaml.MappingNode && k.form == metricsForm:
+		return p.setMetrics(v)
 	case k.form < listForm:
 		return refuse(place(v), "%s: want a single value", name)
 	case k.form == routesForm:
@@ -209,7 +211,7 @@ func flow(f form, items []string) string {
 			items[i] = quote(name) + ": " + quote(v)
 		case commandForm:
 			items[i] = strconv.Quote(item)
-		case volumesForm, routesForm:
+		case volumesForm, routesForm, metricsForm:
 		default:
 			items[i] = quote(item)
 		}

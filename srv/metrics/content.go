@@ -19,6 +19,7 @@ type content struct {
 	kind     string // of the descriptors that the figures' ids refer to
 	figures  []figure
 	quotas   []quota
+	dead     []deadMessages
 	jobs     []*work.Job
 	problems []jobProblem
 }
@@ -93,6 +94,12 @@ func readTopics(r storage.Reader, limit int, _ time.Time) content {
 		c.add(topicAppended, id, published)
 		for name, g := range topic.Groups(r, id, "") {
 			c.add(topicLag, id, lag(r, id, g, partitions), labelValue(name))
+			c.add(topicDead, id, g.Progress.GetDead(), labelValue(name))
+			c.add(topicRedelivered, id, g.Progress.GetRedelivered(), labelValue(name))
+			if ms := g.Progress.GetLastDeadMs(); ms != 0 {
+				deadLetter := labelValue(g.Settings.GetDeadLetter())
+				c.dead = append(c.dead, deadMessages{id, labelValue(name), time.UnixMilli(int64(ms)), deadLetter})
+			}
 		}
 	}
 	return c

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"net/http"
+	"net/url"
 	"strconv"
 	"sync"
 
@@ -25,12 +26,27 @@ type Discovery struct {
 	Jobs Jobs
 
 	mu    sync.Mutex
-	ports map[specID]string // the field metrics of the specs that the last listing met; never changed, only replaced
+	ports map[specID]scrapeTarget // of the specs that the last listing met; never changed, only replaced
 }
 
 type specID struct {
 	job     uint64
 	version uint32
+}
+
+// A scrapeTarget is what a spec's field metrics says. Its port is empty if there is nothing to scrape.
+type scrapeTarget struct{ port, path string }
+
+// labels tells Prometheus of a path other than its default.
+func (e scrapeTarget) labels() map[string]string {
+	labels := map[string]string{}
+	if u, err := url.ParseRequestURI(e.path); err == nil {
+		labels["__metrics_path__"] = u.Path
+		for name, values := range u.Query() {
+			labels["__param_"+name] = values[0]
+		}
+	}
+	return labels
 }
 
 type targetGroup struct {
@@ -43,7 +59,7 @@ func (d *Discovery) Targets(ctx context.Context) ([]byte, error) {
 	d.mu.Lock()
 	known := d.ports
 	d.mu.Unlock()
-	groups, ports := []targetGroup{}, map[specID]string{}
+	groups, ports := []targetGroup{}, map[specID]scrapeTarget{}
 	for after := ""; ; {
 		jobs, err := d.Jobs.List(ctx, after, dc.MaxScanPage)
 		if err != nil {
@@ -57,23 +73,22 @@ func (d *Discovery) Targets(ctx context.Context) ([]byte, error) {
 				continue
 			}
 			id := specID{j.Id, j.Version}
-			port, ok := known[id]
+			scraped, ok := known[id]
 			var endpoints []*work.Endpoint
 			if !ok {
-				port, err = d.port(ctx, id)
+				scraped, err = d.target(ctx, id)
 			}
-			if port != "" {
-				endpoints, err = d.Jobs.Endpoints(ctx, j.Name+":"+port)
+			if scraped.port != "" {
+				endpoints, err = d.Jobs.Endpoints(ctx, j.Name+":"+scraped.port)
 			}
 			if err != nil && !errors.Is(err, dc.NotFound) { // it may have ended meanwhile
 				return nil, err
 			}
-			ports[id], err = port, nil
+			ports[id], err = scraped, nil
 			for _, e := range endpoints {
-				groups = append(groups, targetGroup{
-					[]string{e.Address},
-					map[string]string{jobLabel: j.Name, taskLabel: strconv.Itoa(int(e.Task)), nodeLabel: e.Node},
-				})
+				labels := scraped.labels()
+				labels[jobLabel], labels[taskLabel], labels[nodeLabel] = j.Name, strconv.Itoa(int(e.Task)), e.Node
+				groups = append(groups, targetGroup{[]string{e.Address}, labels})
 			}
 		}
 	}
@@ -84,19 +99,19 @@ func (d *Discovery) Targets(ctx context.Context) ([]byte, error) {
 	return append(text, '\n'), err
 }
 
-func (d *Discovery) port(ctx context.Context, id specID) (string, error) {
+func (d *Discovery) target(ctx context.Context, id specID) (scrapeTarget, error) {
 	if who, _ := dc.PrincipalOf(ctx); who.SignedIn() { // the spec is its owner's, but this field is shown to all
 		ctx = dc.WithPrincipal(ctx, dc.System(who.Node))
 	}
 	versions, err := d.Jobs.Versions(ctx, id.job, id.version)
 	if err != nil || len(versions) == 0 {
-		return "", err
+		return scrapeTarget{}, err
 	}
 	spec, err := jobspec.ParseKept(versions[0].Spec, versions[0].Sbatch)
 	if err != nil || spec.Private { // a newer release has accepted it, or Prometheus cannot reach it
-		return "", nil
+		return scrapeTarget{}, nil
 	}
-	return spec.Metrics, nil
+	return scrapeTarget{spec.Metrics, spec.MetricsPath}, nil
 }
 
 // ServeHTTP answers Prometheus' http_sd. After an error Prometheus keeps the targets that it has.

@@ -80,6 +80,10 @@ var (
 	topicAppended = ofCluster("dc_topic_published_total", "Messages ever published there.", "topic", "group")
 	topicLag      = ofCluster("dc_topic_lag", "Messages that the consumer group has not acknowledged.",
 		"topic", "group", "consumer_group")
+	topicDead = ofCluster("dc_topic_dead_total", "Messages on which the consumer group has given up.",
+		"topic", "group", "consumer_group")
+	topicRedelivered = ofCluster("dc_topic_redelivered_total",
+		"Deliveries to the consumer group after a message's first.", "topic", "group", "consumer_group")
 	blocksCounted = ofCluster("dc_blocks", "Blocks of /dc/data by their good copies, when they were last counted.",
 		"group", "copies")
 	blocksLost   = ofCluster("dc_blocks_unavailable", "Blocks without a copy on a node that is up.", "group")
@@ -95,7 +99,8 @@ var (
 
 	clusterWide = []*family{
 		nodeUp, groupReplicas, groupVotersUp, groupEntries, groupTerms, tableRows, tableBytes,
-		topicMessages, topicBytes, topicAppended, topicLag, blocksCounted, blocksLost, blocksQueued,
+		topicMessages, topicBytes, topicAppended, topicLag, topicDead, topicRedelivered,
+		blocksCounted, blocksLost, blocksQueued,
 		codeBlocks, codeBytes, codeSaved, jobDesired, jobPending, jobReady, jobFailed,
 	}
 )

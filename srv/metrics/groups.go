@@ -124,6 +124,7 @@ func (ob *observer) group(ctx context.Context, o *observation, st tree.ReplicaSt
 	}
 	ob.checkJobs(o, g.problems)
 	ob.learnNames(ctx, g.kind, g.figures)
+	ob.checkDeadMessages(o, g)
 	for _, f := range g.figures {
 		if name := ob.names[g.kind].byID[f.id]; name != "" {
 			o.add(f.family, f.value, append([]string{name, st.Name}, f.labels...)...)

@@ -52,10 +52,10 @@ func quotaAlert(subject string, used, limit any, unit string) *dcpb.MetricsAlert
 		"delete some of its data, or raise the quota in its .dc/ctl")
 }
 
-// showsAlert hides the alert about a quota from those whom the policy denies its directory.
+// showsAlert hides the alert about a quota or dead messages from those whom the policy denies its directory.
 func showsAlert(v tree.Viewer, name, subject string) bool {
 	path, ok := strings.CutPrefix(subject, "/dc/")
-	if name != alertQuota || !ok {
+	if name != alertQuota && name != alertDeadMessages || !ok {
 		return showsFailure(v, name, subject)
 	}
 	unescaped, err := strconv.Unquote(`"` + path + `"`) // see labelValue

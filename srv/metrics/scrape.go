@@ -1,7 +1,9 @@
 package metrics
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -101,7 +103,7 @@ func (s *scraper) fetch(ctx context.Context, t Task) ([]byte, error) {
 		host = "127.0.0.1"
 		dial = func(context.Context, string, string) (net.Conn, error) { return t.Dial(ctx, t.Port) }
 	}
-	url := "http://" + net.JoinHostPort(host, strconv.Itoa(t.Port)) + "/metrics"
+	url := "http://" + net.JoinHostPort(host, strconv.Itoa(t.Port)) + cmp.Or(t.Path, "/metrics")
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return nil, err
@@ -112,14 +114,16 @@ func (s *scraper) fetch(ctx context.Context, t Task) ([]byte, error) {
 		Transport: &http.Transport{
 			DialContext: dial, DisableKeepAlives: true, DisableCompression: true, MaxResponseHeaderBytes: 64 << 10,
 		},
-		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+		CheckRedirect: checkRedirect,
 	}
 	resp, err := client.Do(req)
 	if err != nil {
 		return nil, err
 	}
 	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
+	if resp.StatusCode == http.StatusNotFound && t.Path == "" {
+		return nil, errors.New("the status is 404 for /metrics; name another path with metrics: {port: P, path: /PATH}")
+	} else if resp.StatusCode != http.StatusOK {
 		return nil, fmt.Errorf("the status is %d", resp.StatusCode)
 	}
 	text, err := io.ReadAll(io.LimitReader(resp.Body, MaxScrapeBytes+1))
@@ -127,6 +131,20 @@ func (s *scraper) fetch(ctx context.Context, t Task) ([]byte, error) {
 		err = fmt.Errorf("the answer exceeds the limit of %d bytes", MaxScrapeBytes)
 	}
 	return text, err
+}
+
+// maxRedirects is how many a scrape follows.
+const maxRedirects = 5
+
+// checkRedirect keeps a scrape at the task's own address and port, or a task could have the daemon ask any server.
+func checkRedirect(next *http.Request, before []*http.Request) error {
+	switch own := before[0].URL; {
+	case next.URL.Scheme != own.Scheme || next.URL.Host != own.Host:
+		return errors.New("a redirect is followed only within the task's own address and port, without TLS")
+	case len(before) > maxRedirects:
+		return fmt.Errorf("more than %d redirects (maxRedirects)", maxRedirects)
+	}
+	return nil
 }
 
 // add adds a task's answer, or the error that it gave instead, and tells whether the task is up.

@@ -214,3 +214,29 @@ func FuzzScrape(f *testing.F) {
 		}
 	})
 }
+
+func TestAScrapeUsesTheSpecsPathAndFollowsRedirectsWithinTheTask(t *testing.T) {
+	port := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		switch r.URL.RequestURI() {
+		case "/metrics":
+			http.Redirect(w, r, "http://"+r.Host+"/metrics/", http.StatusTemporaryRedirect)
+		case "/loop":
+			http.Redirect(w, r, "/loop", http.StatusFound)
+		case "/tls":
+			http.Redirect(w, r, "https://"+r.Host+"/metrics/", http.StatusFound)
+		case "/metrics/", "/v1/metrics?format=prometheus":
+			_, _ = io.WriteString(w, "orders_total 42\n")
+		default:
+			http.NotFound(w, r)
+		}
+	})
+	for path, note := range map[string]string{
+		"": "", "/v1/metrics?format=prometheus": "", "/loop": "redirects", "/tls": "own address", "/other": "404",
+	} {
+		result := testScraper(Settings{}).scrapeAll(t.Context(), []Task{{Job: "web", Port: port, Path: path}})
+		notes, up := strings.Join(result.notes["web"], ""), len(seriesOf(result)) == 2
+		if up != (note == "") || !strings.Contains(notes, note) {
+			t.Errorf("the path %q gives %v, and the note %q", path, seriesOf(result), notes)
+		}
+	}
+}

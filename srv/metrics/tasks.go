@@ -22,6 +22,7 @@ type Task struct {
 	Ingress bool   // it is root's task of the ingress
 	Adopted bool   // an earlier daemon has started it
 	Port    int    // that the spec's metrics field names; 0 if it has none
+	Path    string // and its path; empty for /metrics
 	Usage   func() *work.Usage
 	Owner   uint32 // of the job
 	// Dial connects to a port in the task's private network. It is nil if the task is on the host's.

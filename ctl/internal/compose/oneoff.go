@@ -103,6 +103,7 @@ func (o *OneOff) Spec(store *Store, service []byte) (*jobspec.Spec, error) {
 	s.Kind, s.Count, s.Retries, s.Spread, s.KeepDisconnected = work.Job_BATCH, 1, 0, "", false
 	s.Health, s.Live, s.Update, s.Restart = plain.Health, plain.Live, plain.Update, plain.Restart
 	s.Accept, s.Ingress, s.Metrics, s.ExposeAll, s.ReachableUnready = nil, nil, "", false, false
+	s.MetricsPath = ""
 	if !o.ServicePorts {
 		s.Ports, s.Publish = nil, nil
 	}

@@ -56,7 +56,7 @@ func (b *set) measuredTasks() (tasks []metrics.Task) {
 			task.Ingress = pki.Job{Name: t.Job, UID: t.Owner.GetUid(), Host: t.Spec.Host}.IsIngress()
 			task.Service = t.Spec.Kind.Endless()
 			if at := t.Spec.Port(t.Spec.Metrics); t.Spec.Metrics != "" && at >= 0 && at < len(t.Ports) {
-				task.Port = t.ListenPort(at)
+				task.Port, task.Path = t.ListenPort(at), t.Spec.MetricsPath
 			}
 			if t.Spec.Private {
 				task.Dial = p.Dial
