@@ -24,11 +24,17 @@ const tableMark = "\t# COMMANDS\n"
 func completionCommand() *Command {
 	return &Command{
 		Noun: "completion", Args: "bash|zsh",
-		Short: "print a script that completes commands and flags in a shell",
+		Short: "print a script that completes commands, flags and names in a shell",
 		Long: "The packages and `make install` install both scripts. " +
 			"Otherwise load one from your shell's startup file; in zsh, after compinit.",
 		Example: "source <(dcctl completion bash)",
-		Run: func(_ context.Context, env *Env, _ any, args []string) error {
+		Flags: func(fs *flag.FlagSet) any {
+			return fs.String("names", "", "print the names of a `kind`, as the scripts do: JOB, NODE, TABLE or TOPIC")
+		},
+		Run: func(_ context.Context, env *Env, kind any, args []string) error {
+			if kind := *kind.(*string); kind != "" {
+				return printNames(env, kind)
+			}
 			script := map[string]string{"bash": bashCompletion, "zsh": zshCompletion}[strings.Join(args, " ")]
 			if script == "" {
 				return usagef("completion needs one shell: bash or zsh")
@@ -40,8 +46,9 @@ func completionCommand() *Command {
 }
 
 // completionTable returns the arms of a shell's case statement. There is one for each start of a command, and it
-// sets the array `choices` to what may follow, as WORD:DESCRIPTION.
+// sets the array `choices` to what may follow, as WORD:DESCRIPTION, and `kind` to that of a name that may.
 func completionTable() string {
+	kinds := map[string]string{}
 	next := map[string][]string{"completion": {"bash:", "zsh:"}, "": flagChoices(&Command{})}
 	for _, c := range Commands() {
 		if c.Verb == "" {
@@ -53,11 +60,12 @@ func completionTable() string {
 			next[c.Noun] = append(next[c.Noun], c.Verb+":"+c.Short)
 		}
 		next[c.Name()] = append(next[c.Name()], flagChoices(c)...)
+		kinds[c.Name()] = firstArgument(c)
 	}
 	quote := func(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
 	var b strings.Builder
 	for _, start := range slices.Sorted(maps.Keys(next)) {
-		fmt.Fprintf(&b, "\t%s) choices=(\n", quote(start))
+		fmt.Fprintf(&b, "\t%s) kind=%s choices=(\n", quote(start), kinds[start])
 		for _, choice := range next[start] {
 			fmt.Fprintf(&b, "\t\t%s\n", quote(choice))
 		}

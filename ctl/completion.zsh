@@ -10,16 +10,22 @@ _dcctl_choices() {
 }
 
 _dcctl() {
-	local start= is_value= word
-	local -a choices
+	local start= is_value= word kind flag
+	local -a choices cluster names
 	_dcctl_choices ''
 	for word in "${(@)words[2,CURRENT-1]}"; do
 		case $is_value$word in
-		--) choices=(); break ;;
-		--dir | --mount) is_value=1 ;;
+		--) choices=() kind=; break ;;
+		--dir | --mount) is_value=1 flag=$word ;;
 		-* | help) ;;
 		*)
-			[[ -z $is_value ]] && _dcctl_choices "$start$word" && start+="$word "
+			if [[ -n $is_value ]]; then
+				cluster+=("$flag" "${(Q)word}")
+			elif _dcctl_choices "$start$word"; then
+				start+="$word "
+			else
+				kind= # the name has been given
+			fi
 			is_value=
 			;;
 		esac
@@ -29,6 +35,10 @@ _dcctl() {
 		return
 	elif [[ $PREFIX == -* ]]; then
 		choices=("${(@M)choices:#-*}")
+	elif [[ -n $kind ]]; then
+		names=(${(f)"$("${words[1]}" "${cluster[@]}" completion --names "$kind" 2>/dev/null)"})
+		compadd -a names
+		return
 	else
 		choices=("${(@)choices:#-*}")
 	fi

@@ -2,6 +2,7 @@ package ctl
 
 import (
 	"encoding/json"
+	"os"
 	"os/exec"
 	"slices"
 	"strings"
@@ -14,6 +15,7 @@ func completeInBash(t *testing.T, lines ...string) (offers [][]string) {
 	_, script, _ := run(t, "", "", "completion", "bash")
 	cmd := exec.Command("bash", append([]string{"-s", "--"}, lines...)...)
 	cmd.Stdin = strings.NewReader(script + `
+dcctl() { printf '%s\n' "${@: -1}-of-$#" 'x$(id)'; }
 for line; do
 	read -ra COMP_WORDS <<<"dcctl $line"
 	[[ $line && $line != *' ' ]] || COMP_WORDS+=('')
@@ -43,6 +45,10 @@ func TestBashCompletes(t *testing.T) {
 		"completion ":              "bash zsh",
 		"--dir sta":                "", // bash then offers files
 		"job run ":                 "",
+		"job logs J":               "JOB-of-3",
+		"--dir d topic lag T":      "TOPIC-of-5",
+		"kv top --json x":          `x\$\(id\)`,
+		"job logs web ":            "",
 		"lock run name -- ls --js": "",
 	} {
 		if got := strings.Join(completeInBash(t, line)[0], " "); got != want {
@@ -62,6 +68,21 @@ func TestBashCompletesEveryCommand(t *testing.T) {
 		if !slices.Contains(offers[2*i], words[len(words)-1]) || !slices.Contains(offers[2*i+1], "--json") {
 			t.Errorf("%s: got %q and %q", c.Name(), offers[2*i], offers[2*i+1])
 		}
+	}
+}
+
+func TestCompletionListsNames(t *testing.T) {
+	mount := t.TempDir()
+	for _, dir := range []string{"web", ".dc"} {
+		if err := os.MkdirAll(mount+"/jobs/"+dir, 0o755); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := os.WriteFile(mount+"/jobs/new", nil, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	if status, out, errs := run(t, mount, "", "completion", "--names", "JOB"); status != ExitDone || out != "web\n" {
+		t.Errorf("status %d, printed %q, said %q", status, out, errs)
 	}
 }
 

@@ -40,7 +40,9 @@ func topicTake() *Command {
 			"With CMD, the message is the command's standard input, and the variables DC_PARTITION, DC_OFFSET " +
 			"and DC_DELIVERIES describe it. Its lease is extended while the command runs. Exit status 0 " +
 			"acknowledges the message; after any other status it is delivered again.\n" +
-			"With plain tools: while read -r m; do ...; done < /dc/topics/TOPIC/groups/GROUP/next",
+			"With plain tools: while read -r m; do ...; done < /dc/topics/TOPIC/groups/GROUP/next\n" +
+			"Do not give `next` to a reader that reads ahead, such as Node's readline or a pipe from cat: a crash " +
+			"loses what it has buffered. Such a reader uses the files `take` and `ack`.",
 		Example: "dcctl topic take orders billing\ndcctl topic take orders billing -- ./send-invoice",
 		Exits:   ", 141 the next program in the pipeline closed the pipe",
 		Flags:   func(fs *flag.FlagSet) any { return fs },
