@@ -84,7 +84,7 @@ func parseQuestions(request []byte, trees []string) (questions []question, _ err
 			err = fmt.Errorf("a request has at most %d questions", maxQuestions)
 		}
 		if err != nil {
-			return nil, dc.Errorf(dc.Invalid, "check", "", "line %d: %w", i+1, err)
+			return nil, strict.Final(dc.Errorf(dc.Invalid, "check", "", "line %d: %w", i+1, err))
 		}
 		questions = append(questions, q)
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"missingos/fs/synth"
+	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
 )
 
@@ -49,6 +50,16 @@ func (s submission) Open(ctx context.Context, flags uint32) (synth.Handle, error
 				return r.refused.note(ctx, spec, writerKilled())
 			}
 			return r.refused.note(ctx, spec, r.jobs.Check(dc.WithPrincipal(ctx, who), s.name, spec))
+		},
+		Screen: func(ctx context.Context, lines []byte) error {
+			if !jobspec.AlwaysRefused(lines) {
+				return nil
+			}
+			err := r.jobs.Check(dc.WithPrincipal(ctx, who), s.name, lines) // it words the refusal as at the close
+			if dc.KindOf(err) != dc.Invalid {
+				return nil
+			}
+			return r.refused.note(ctx, lines, err)
 		},
 		Commit: func(ctx context.Context, spec []byte) (synth.Source, error) {
 			if writers.End() {

@@ -6,12 +6,14 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/handover"
+	"missingos/srv/dc/strict"
 )
 
 // A scanPosition is how far a scan has been answered.
@@ -87,6 +89,13 @@ func scanSpec(s Store, t client.Descriptor) synth.CloneSpec {
 		Validate: func(_ context.Context, request []byte) error {
 			_, err := parseScan(request)
 			return err
+		},
+		Screen: func(_ context.Context, lines []byte) error {
+			if _, err := parseScan(append(slices.Clip(lines), "resume\n"...)); strict.OnlyFinal(err) == nil {
+				return nil // that word allows more of those before it
+			}
+			_, err := parseScan(lines)
+			return strict.OnlyFinal(err)
 		},
 		Commit: func(ctx context.Context, request []byte) (synth.Source, error) {
 			r, err := parseScan(request)

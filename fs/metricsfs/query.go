@@ -12,6 +12,7 @@ import (
 
 	"missingos/fs/synth"
 	"missingos/srv/dc"
+	"missingos/srv/dc/strict"
 	"missingos/srv/metrics"
 )
 
@@ -86,7 +87,8 @@ func parseRequest(text string, now time.Time) (r request, _ error) {
 		}
 		if problem != "" {
 			line, column := 1+strings.Count(text[:start], "\n"), start-strings.LastIndexByte(text[:start], '\n')
-			return r, dc.Errorf(dc.Invalid, "query", "", "%d:%d: %s=%q: %s", line, column, name, value, problem)
+			err := dc.Errorf(dc.Invalid, "query", "", "%d:%d: %s=%q: %s", line, column, name, value, problem)
+			return r, strict.Final(err)
 		}
 		copy(blanked[start:], strings.Repeat(" ", end-start))
 		given[name], at = value, end

@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"golang.org/x/sys/unix"
+
 	"missingos/srv/dc"
 	"missingos/srv/dc/span"
 )
@@ -16,6 +18,10 @@ type CloneSpec struct {
 	// Validate looks at a request when a descriptor that it was written to is closed, so that cp, tee and cat report a bad one. Optional.
 	// It may see a request that is not complete yet (a process that inherited the descriptor has exited) and changes nothing.
 	Validate func(ctx context.Context, request []byte) error
+	// Screen looks at the whole lines that were written so far to a descriptor that cannot read, so that echo reports a
+	// bad request. It fails only if Validate would refuse every request that begins with them. Optional: for a
+	// Question, the default is those errors of Validate that are [strict.Final].
+	Screen func(ctx context.Context, lines []byte) error
 	// Commit does what the request asks and gives the answer to read; nil is an empty answer. ctx ends when Commit returns: a
 	// Source that works on in the background starts from context.WithoutCancel, as [Pipe] does. An error of a commit
 	// that no read or close is waiting for goes to /dc/.dc/errors.
@@ -68,12 +74,13 @@ func (f *cloneFile) Attr(context.Context) (Attr, error) { return f.s.Attr, nil }
 // Question implements [Questioner].
 func (f *cloneFile) Question() bool { return f.s.Question }
 
-func (f *cloneFile) Open(ctx context.Context, _ uint32) (Handle, error) {
+func (f *cloneFile) Open(ctx context.Context, flags uint32) (Handle, error) {
 	if f.s.AsOpener {
 		ctx = WithGroups(ctx)
 	}
 	h := &cloneHandle{f: f, opener: context.WithoutCancel(ctx), turn: make(chan struct{}, 1)}
 	h.turn <- struct{}{}
+	h.writeOnly = flags&unix.O_ACCMODE == unix.O_WRONLY
 	if h.writers, h.closes = f.s.Writers, NewCloseTracker(ctx, f.key); h.writers == nil && !f.s.Question {
 		h.writers = NewWriters(ctx)
 	}
@@ -92,6 +99,9 @@ type cloneHandle struct {
 	interrupted bool // the last request's commit was cancelled, and its outcome is unknown; guarded by the turn
 
 	crashed bool // nothing was written since a crash, which may have lost the end of an answer; guarded by the turn
+
+	writeOnly bool
+	screened  int // bytes of the request, each as often as it was looked at; guarded by the turn
 
 	// writing is true from a write until a close. A release without a close is the daemon's end, and the request may be half of one.
 	writing atomic.Bool
@@ -116,14 +126,26 @@ func (h *cloneHandle) Write(ctx context.Context, data []byte, _ int64) (int, err
 		return 0, err
 	}
 	defer h.unlock()
+	err := h.add(ctx, data)
+	if err == nil {
+		err = h.screen(ctx, data)
+	}
+	if err != nil {
+		return 0, err
+	}
+	return len(data), nil
+}
+
+// add appends data to the request. The caller holds the turn.
+func (h *cloneHandle) add(ctx context.Context, data []byte) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.broken != nil {
-		return 0, h.broken
+		return h.broken
 	}
 	if h.answer != nil { // a new request
 		if !h.answer.close() {
-			return 0, dc.Errorf(dc.Busy, "write", PathOf(ctx, h.f.key),
+			return dc.Errorf(dc.Busy, "write", PathOf(ctx, h.f.key),
 				"the answer to the last request is still being read")
 		}
 		if h.answer, h.request = nil, nil; h.early {
@@ -135,7 +157,7 @@ func (h *cloneHandle) Write(ctx context.Context, data []byte, _ int64) (int, err
 		h.request, h.resumed = nil, false
 	}
 	if len(h.request)+len(data) > h.f.s.Max {
-		return 0, h.refuseTooLargeLocked(ctx, len(data))
+		return h.refuseTooLargeLocked(ctx, len(data))
 	}
 	if h.writers != nil {
 		h.writers.Wrote(ctx)
@@ -147,7 +169,7 @@ func (h *cloneHandle) Write(ctx context.Context, data []byte, _ int64) (int, err
 	if h.f.s.Wrote != nil {
 		h.f.s.Wrote(ctx)
 	}
-	return len(data), nil
+	return nil
 }
 
 func (h *cloneHandle) Read(ctx context.Context, dst []byte, _ int64) (int, error) {

@@ -32,6 +32,17 @@ func cannot(ctx context.Context, op string, d Dir, name, why string) error {
 	return dc.Errorf(dc.NotOwner, op, pathIn(ctx, d, name), "%s", why)
 }
 
+// removalAdvice is for somebody who has tried rm -r.
+func removalAdvice(d Dir) string {
+	switch room(d.Key()) {
+	case "jobs":
+		return "; to remove a job, write stop to its ctl, and use rmdir on its directory"
+	case "topics":
+		return "; rmdir removes a topic or a consumer group with all that it holds"
+	}
+	return ""
+}
+
 // Mkdir implements fuse.RawFileSystem.
 func (s *Server) Mkdir(cancel <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut) fuse.Status {
 	st := fuse.OK
@@ -63,7 +74,7 @@ func (s *Server) Unlink(cancel <-chan struct{}, h *fuse.InHeader, name string) f
 	return s.change(cancel, h, "unlink", name, func(ctx context.Context, d Dir, _ target) error {
 		u, ok := d.(Unlinker)
 		if !ok {
-			return cannot(ctx, "unlink", d, name, "files cannot be removed here")
+			return cannot(ctx, "unlink", d, name, "files cannot be removed here"+removalAdvice(d))
 		}
 		return u.Unlink(ctx, name)
 	})
@@ -74,7 +85,7 @@ func (s *Server) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string) fu
 	return s.change(cancel, h, "rmdir", name, func(ctx context.Context, d Dir, _ target) error {
 		r, ok := d.(Rmdirer)
 		if !ok {
-			return cannot(ctx, "rmdir", d, name, "directories cannot be removed here")
+			return cannot(ctx, "rmdir", d, name, "directories cannot be removed here"+removalAdvice(d))
 		}
 		inside := func(c *creation) bool { return c.dirName == name }
 		if err := s.awaitCreations(ctx, inside); err != nil {
@@ -113,13 +124,23 @@ func (s *Server) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName
 }
 
 // Symlink implements fuse.RawFileSystem. Neither links nor unnamed files can be made among synthetic files.
-func (s *Server) Symlink(<-chan struct{}, *fuse.InHeader, string, string, *fuse.EntryOut) fuse.Status {
-	return fuse.EPERM
+func (s *Server) Symlink(cancel <-chan struct{}, h *fuse.InHeader, _, name string, _ *fuse.EntryOut) fuse.Status {
+	return s.refuseLink(cancel, h, "symlink", name)
 }
 
 // Link implements fuse.RawFileSystem.
-func (s *Server) Link(<-chan struct{}, *fuse.LinkIn, string, *fuse.EntryOut) fuse.Status {
-	return fuse.EPERM
+func (s *Server) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, _ *fuse.EntryOut) fuse.Status {
+	return s.refuseLink(cancel, &in.InHeader, "link", name)
+}
+
+func (s *Server) refuseLink(cancel <-chan struct{}, h *fuse.InHeader, op, name string) fuse.Status {
+	d, _, st := s.dir(h, h.NodeId)
+	if st != fuse.OK {
+		return st
+	}
+	ctx, done := s.door.Context(cancel, h, dc.OpTimeout)
+	defer done()
+	return s.door.Status(ctx, cannot(ctx, op, d, name, "links can be made only in /dc/data; copy the file instead"))
 }
 
 // Tmpfile implements fuse.RawFileSystem.

@@ -118,7 +118,7 @@ func writeTimeout(h Handle, data []byte) time.Duration {
 	return dc.OpTimeout
 }
 
-// Write takes all of data or nothing.
+// Write takes all of data or nothing. It also takes a request that it refuses, so that the close reports it too.
 func (h *pipeline[R]) Write(ctx context.Context, data []byte, off int64) (_ int, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -148,6 +148,9 @@ func (h *pipeline[R]) Write(ctx context.Context, data []byte, off int64) (_ int,
 		return 0, h.tooLarge(ctx)
 	}
 	h.notifyLocked()
+	if err := h.screenLocked(ctx, requests); err != nil {
+		return 0, err
+	}
 	return len(data), nil
 }
 

@@ -109,6 +109,7 @@ func (c group) children() synth.Dir {
 	control := synth.Static(c.key+"/"+controlName, synth.Named{Name: "consume", Node: consumeFile{c}})
 	return synth.Static(
 		c.key,
+		synth.Named{Name: "README", Node: value("README", 0o444, readGroupReadme)},
 		synth.Named{Name: "next", Node: readerFile{c, "next", plain}},
 		synth.Named{Name: "take", Node: readerFile{c, "take", withID}},
 		synth.Named{Name: "take.json", Node: readerFile{c, "take.json", asJSON}},

@@ -8,6 +8,7 @@ import (
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/message"
+	"missingos/srv/dc/strict"
 )
 
 // A publication is what is published at once.
@@ -27,6 +28,10 @@ func (t topic) produce(k string) synth.File {
 				return err
 			}
 			return t.store.Check(ctx, t.d, p.messages)
+		},
+		Screen: func(ctx context.Context, lines []byte) error {
+			_, err := t.parseProduce(ctx, lines)
+			return strict.OnlyFinal(err)
 		},
 		Commit: func(ctx context.Context, request []byte) (synth.Source, error) {
 			p, err := t.parseProduce(ctx, request)

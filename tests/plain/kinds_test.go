@@ -24,7 +24,7 @@ var kinds = map[string]string{
 		data/.dc/{locks,stat,writeback} data{,/NAME}/.dc/cache data/NAME/.dc/{where,pieces}/file
 		kv/NAME/.dc/{ranges,stat,top} {kv,topics}/.dc/trash/NAME/{contents,.dc/stat}
 		lock/.dc/{session,sessions,stat} lock{,/NAME}/.dc/locks
-		topics/NAME/.dc/{partitions,stat} topics/NAME/groups/g/{lag,members,partitions,stat}
+		topics/NAME/.dc/{partitions,stat} topics/NAME/groups/g/{README,lag,members,partitions,stat}
 		jobs/rejected jobs/NAME/{spec.yaml,status,versions/*,warnings,why}
 		jobs/NAME/tasks/*/{exit,node,pid,status,usage}`,
 	"unsized": `auth/{names,sessions,secrets/.dc/status} auth/protocols/*/{ca.pem,keys,status}

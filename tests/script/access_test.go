@@ -127,6 +127,7 @@ var controlFiles = []controlFile{
 	{"topics/NAME/.dc/stat", everybody, nobody, ""},
 	{"topics/NAME/.dc/stat.json", everybody, nobody, ""},
 	{"topics/NAME/groups/g/.dc/consume", everybody, everybody, noWrite},
+	{"topics/NAME/groups/g/README", everybody, nobody, ""},
 	{"topics/NAME/groups/g/ack", nobody, owner, ""},
 	{"topics/NAME/groups/g/ctl", everybody, owner, "# nothing"},
 	{"topics/NAME/groups/g/extend", nobody, owner, ""},

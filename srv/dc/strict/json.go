@@ -69,9 +69,17 @@ func JSON[T any](text []byte) (T, error) {
 	}
 	message, offset := describe(err)
 	if bytes.ContainsRune(bytes.TrimRight(text, Space), '\n') {
-		return v, invalid("line %d: %s", lineAt(text, offset), message)
+		message = fmt.Sprintf("line %d: %s", lineAt(text, offset), message)
 	}
-	return v, invalid("%s", message)
+	return v, refusal(err, message)
+}
+
+// refusal is the error for one of the library.
+func refusal(cause error, message string) error {
+	if errors.Is(cause, io.ErrUnexpectedEOF) {
+		return invalid("%s", message)
+	}
+	return Final(invalid("%s", message))
 }
 
 // Items converts each item of the list with the given name. The first error is returned with the item's number.
@@ -108,7 +116,7 @@ func (o *Objects[T]) Next() (T, error) {
 		if !errors.Is(err, io.ErrUnexpectedEOF) {
 			o.start += offset
 		}
-		return v, invalid("%s", message)
+		return v, refusal(err, message)
 	}
 	o.next = o.start + int(o.decoder.InputOffset())
 	return v, nil

@@ -78,6 +78,14 @@ func (s *Splitter) Len() int {
 	return len(s.request) + len(s.line)
 }
 
+// Malformed returns the pending whole lines if they are a first request that cannot become JSON, and otherwise nil.
+func (s *Splitter) Malformed() []byte {
+	if !s.invalid {
+		return nil
+	}
+	return s.request
+}
+
 // InLine tells whether the text so far ends in the middle of a line.
 func (s *Splitter) InLine() bool { return len(s.line) > 0 }
 

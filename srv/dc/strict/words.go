@@ -69,7 +69,9 @@ func (o Option) Repeatable() Option {
 
 // Apply sets the option of each word. It refuses a word that is unknown, lacks its value, or gives an option a
 // second, different value.
-func Apply(words []string, options ...Option) error {
+func Apply(words []string, options ...Option) error { return Final(apply(words, options)) }
+
+func apply(words []string, options []Option) error {
 	given := map[string]string{}
 	for _, word := range words {
 		name, value, hasValue := strings.Cut(word, "=")
@@ -124,7 +126,7 @@ func WordsFunc(request []byte, cut func(text string) (word, rest string, err err
 		for line != "" {
 			word, rest, err := cut(line)
 			if err != nil {
-				return nil, err
+				return nil, Final(err)
 			}
 			words, line = append(words, word), strings.TrimLeft(rest, Space)
 		}
