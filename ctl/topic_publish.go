@@ -117,7 +117,10 @@ func someLines(r io.Reader, fn func([][]byte) error) error {
 	for lines := [][]byte(nil); ; {
 		line, err := in.ReadSlice('\n') // stays valid while the next is in the buffer
 		if errors.Is(err, bufio.ErrBufferFull) {
-			return fmt.Errorf("a line exceeds the limit of %d bytes (MaxValueBytes); those before it are published", dc.MaxValueBytes)
+			if err := passLongLine(in, line, fn); err != nil {
+				return fmt.Errorf("%w; the lines before it are published", err)
+			}
+			continue
 		}
 		if err != nil && !errors.Is(err, io.EOF) {
 			return err
@@ -133,6 +136,29 @@ func someLines(r io.Reader, fn func([][]byte) error) error {
 			lines = nil
 		}
 	}
+}
+
+// passLongLine reads the rest of a line that has filled the buffer, and hands it to fn by itself. Only the topic knows
+// whether it takes so much.
+func passLongLine(in *bufio.Reader, start []byte, fn func([][]byte) error) error {
+	line, err := bytes.Clone(start), bufio.ErrBufferFull
+	for errors.Is(err, bufio.ErrBufferFull) {
+		if len(line) > dc.MaxTopicMessageBytes+len("\r") {
+			return fmt.Errorf("a line exceeds the limit of %d bytes (MaxTopicMessageBytes), whatever the topic's "+
+				"max-message-bytes", dc.MaxTopicMessageBytes)
+		}
+		var more []byte
+		more, err = in.ReadSlice('\n')
+		line = append(line, more...)
+	}
+	if err != nil && !errors.Is(err, io.EOF) {
+		return err
+	}
+	line = bytes.TrimSuffix(line, []byte{'\n'})
+	if err := fn([][]byte{line}); err != nil {
+		return fmt.Errorf("a line of %d bytes: %w", len(line), err)
+	}
+	return nil
 }
 
 func topicCall() *Command {

@@ -196,7 +196,7 @@ func (c *consumer) work(ctx context.Context, env *Env, d delivery, command []str
 func workerCommand(ctx context.Context, env *Env, d delivery, command []string) *exec.Cmd {
 	input := d.frame
 	if d.Framing == message.Length.String() {
-		input, _, _ = message.Length.Cut(d.frame) // the daemon has framed it
+		input, _, _ = message.Length.CutUpTo(d.frame, len(d.frame)) // the daemon has framed it
 	}
 	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(input), env.Stdout, env.Stderr

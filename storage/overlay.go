@@ -13,6 +13,9 @@ import (
 const (
 	MaxRowKeyBytes   = 16 * dc.KiB
 	MaxRowValueBytes = 2*dc.MiB + 64*dc.KiB
+	// maxLongRowBytes is for the rows that hold a large publish of a topic, from the format of 0.16 on. All others
+	// keep to MaxRowValueBytes, beyond which earlier releases panic.
+	maxLongRowBytes = dc.MaxTopicLargePublishBytes + 64*dc.KiB
 )
 
 // shardKeys is the first byte of the keys that belong to the shard.
@@ -140,8 +143,8 @@ func (t *tx) Scan(s Span) iter.Seq2[[]byte, []byte] {
 
 func (t *tx) Set(key, value []byte) {
 	checkKey(key)
-	if len(value) > MaxRowValueBytes {
-		panic(fmt.Sprintf("storage: value of %d bytes for key %q exceeds the limit of %d (MaxRowValueBytes)", len(value), key, MaxRowValueBytes))
+	if len(value) > maxLongRowBytes {
+		panic(fmt.Sprintf("storage: value of %d bytes for key %q exceeds the limit of %d", len(value), key, maxLongRowBytes))
 	}
 	t.wrote = true
 	t.over.set(key, value)

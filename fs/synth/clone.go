@@ -47,6 +47,9 @@ type CloneSpec struct {
 	Usage string
 	// Max is the largest request; 0 means dc.MaxSpecBytes.
 	Max int
+	// Larger is asked when a request is about to exceed the limit. It returns the limit that holds now, and what to
+	// tell a writer who exceeds that too. Optional.
+	Larger func(ctx context.Context) (maxBytes int, advice string)
 }
 
 // Clone is a file that each opener has to itself: write a request in as many writes as it takes, then read the answer on the same
@@ -80,6 +83,7 @@ func (f *cloneFile) Open(ctx context.Context, flags uint32) (Handle, error) {
 	}
 	h := &cloneHandle{f: f, opener: context.WithoutCancel(ctx), turn: make(chan struct{}, 1)}
 	h.turn <- struct{}{}
+	h.maxBytes = f.s.Max
 	h.writeOnly = flags&unix.O_ACCMODE == unix.O_WRONLY
 	if h.writers, h.closes = f.s.Writers, NewCloseTracker(ctx, f.key); h.writers == nil && !f.s.Question {
 		h.writers = NewWriters(ctx)
@@ -99,6 +103,9 @@ type cloneHandle struct {
 	interrupted bool // the last request's commit was cancelled, and its outcome is unknown; guarded by the turn
 
 	crashed bool // nothing was written since a crash, which may have lost the end of an answer; guarded by the turn
+
+	maxBytes int    // of a request; guarded by the turn, like advice
+	advice   string // see CloneSpec.Larger
 
 	writeOnly bool
 	screened  int // bytes of the request, each as often as it was looked at; guarded by the turn
@@ -126,6 +133,9 @@ func (h *cloneHandle) Write(ctx context.Context, data []byte, _ int64) (int, err
 		return 0, err
 	}
 	defer h.unlock()
+	if h.f.s.Larger != nil && len(h.request)+len(data) > h.maxBytes {
+		h.maxBytes, h.advice = h.f.s.Larger(ctx)
+	}
 	err := h.add(ctx, data)
 	if err == nil {
 		err = h.screen(ctx, data)
@@ -156,7 +166,7 @@ func (h *cloneHandle) add(ctx context.Context, data []byte) error {
 	if h.fence = dc.FenceOf(ctx); h.resumed {
 		h.request, h.resumed = nil, false
 	}
-	if len(h.request)+len(data) > h.f.s.Max {
+	if len(h.request)+len(data) > h.maxBytes {
 		return h.refuseTooLargeLocked(ctx, len(data))
 	}
 	if h.writers != nil {

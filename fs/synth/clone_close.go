@@ -11,7 +11,8 @@ import (
 
 // refuseTooLargeLocked drops the request. If that was coming in parts, its rest must not be taken for the next one.
 func (h *cloneHandle) refuseTooLargeLocked(ctx context.Context, writeBytes int) error {
-	err := dc.Errorf(dc.TooLarge, "write", PathOf(ctx, h.f.key), "the request exceeds the limit of %d bytes", h.f.s.Max)
+	err := dc.Errorf(dc.TooLarge, "write", PathOf(ctx, h.f.key),
+		"the request exceeds the limit of %d bytes%s", h.maxBytes, h.advice)
 	if len(h.request) > 0 || writeBytes%(4*dc.KiB) == 0 || writeBytes > dc.MiB-os.Getpagesize() {
 		h.broken = err
 	}

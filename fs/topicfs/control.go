@@ -79,14 +79,16 @@ func (t topic) ctl(k string) synth.File {
 		Settings: func(ctx context.Context) (text []byte, err error) {
 			set, err := t.store.Settings(ctx, t.d)
 			for _, s := range settings {
-				text = fmt.Appendln(text, s.name, s.show(&set))
+				if value := s.show(&set); value != nil {
+					text = fmt.Appendln(text, s.name, value)
+				}
 			}
 			return safeguard.AppendSettings(text, set.Safeguards), err
 		},
 	})
 }
 
-// settings are the lines of a topic's ctl.
+// settings are the lines of a topic's ctl. One that shows nil is left out.
 var settings = []struct {
 	name, usage string
 	show        func(*client.TopicSettings) any
@@ -128,6 +130,42 @@ var settings = []struct {
 		return err
 	}},
 	{"unterminated", "publish|hold", showUnterminated, parseUnterminated},
+	{"max-message-bytes", "SIZE", showMessageLimit, parseMessageLimit},
+	{"timestamps", "publisher|append", showTimestamps, parseTimestamps},
+}
+
+func showMessageLimit(s *client.TopicSettings) any {
+	if s.MaxMessageBytes == 0 {
+		return nil
+	}
+	return s.MaxMessageBytes
+}
+
+func parseMessageLimit(s *client.TopicSettings, word string) error {
+	size, err := synth.Size(word)
+	switch {
+	case word == unlimited:
+		size = dc.MaxTopicMessageBytes
+	case err != nil || size < dc.MaxValueBytes:
+		return invalid("%q is not a size from 1M, the default, to 8M", word)
+	}
+	s.SetMessageLimit(size)
+	return nil
+}
+
+func showTimestamps(s *client.TopicSettings) any {
+	if !s.AppendTime {
+		return nil
+	}
+	return "append"
+}
+
+func parseTimestamps(s *client.TopicSettings, word string) error {
+	if word != "publisher" && word != "append" {
+		return invalid("%q does not say whose time a message's timestamp is", word)
+	}
+	s.AppendTime = word == "append"
+	return nil
 }
 
 func showUnterminated(s *client.TopicSettings) any {

@@ -5,7 +5,7 @@
 //
 // Lines and writes. A message is a line, unless the topic has another framing. When a write(2) to `log` returns, every
 // line that it has completed is committed. unfinished.go decides when a last line without a newline ends: with the
-// write, after a pause, or at the last close. A line may be dc.MaxValueBytes long.
+// write, after a pause, or at the last close. A line may be as long as the topic's limit for a message.
 //
 // Reading `next`. One read gives at most one message, in as many reads as the reader likes; the read after its last byte
 // acknowledges it and asks for the next. A message of `next` or `take` that was not read to its end goes back

@@ -39,6 +39,10 @@ type batcher struct {
 	framing message.Framing
 	most    int // frames of one commit
 	commit  func(ctx context.Context, contents [][]byte) error
+
+	// askLimit, if it is set, is called before a frame is refused for its size. limitBytes is its last answer.
+	askLimit   func(context.Context) (sizeBytes int, _ error)
+	limitBytes int
 }
 
 // A frameWriter cuts what is written to an open file into frames and commits them. unfinished.go decides when a last
@@ -66,6 +70,7 @@ type frameWriter struct {
 	pause      *time.Timer // nil until it is needed
 	due        time.Time   // when the pause ends tail; zero: none does
 	failed     error       // of a line that a pause has ended, until the writer is told
+	split      splitWrite
 }
 
 var (
@@ -79,7 +84,7 @@ func newFrameWriter(
 	ctx context.Context, key string, f message.Framing, most int, commit func(context.Context, [][]byte) error,
 ) *frameWriter {
 	return &frameWriter{
-		batcher: batcher{f, most, commit}, turn: make(turn, 1),
+		batcher: batcher{framing: f, most: most, commit: commit}, turn: make(turn, 1),
 		opened: context.WithoutCancel(ctx), closes: synth.NewCloseTracker(ctx, key),
 	}
 }
@@ -91,6 +96,9 @@ func (w *frameWriter) Write(ctx context.Context, data []byte, off int64) (int, e
 	}
 	defer w.turn.give()
 	if err := w.takeFailure(); err != nil {
+		return 0, err
+	}
+	if err := w.split.repeated(data); err != nil {
 		return 0, err
 	}
 	if w.framing == message.Length && len(w.tail) == 0 && isText(data) {
@@ -119,6 +127,7 @@ func (w *frameWriter) Write(ctx context.Context, data []byte, off int64) (int, e
 	w.noteCut(data)
 	w.due, w.pieces = time.Time{}, nil
 	n, err := w.write(ctx, data, rule == endsWithWrite)
+	w.split.note(data, err)
 	if err == nil {
 		w.closes.Wrote(ctx, off+int64(n))
 	}
@@ -140,6 +149,10 @@ func (w *frameWriter) write(ctx context.Context, data []byte, ends bool) (int, e
 		all = bytes.TrimPrefix(data, []byte{'\n'}) // not an empty message
 	}
 	w.endedEarly = false
+	if !ends && w.continuesLongLine(data) {
+		w.tail, w.short, w.refused = all, 0, false
+		return len(data), nil
+	}
 	rest, err := w.commitFrames(ctx, all, ends)
 	written := len(data) - len(rest)
 	switch w.refused = err != nil; {
@@ -160,6 +173,12 @@ func (w *frameWriter) write(ctx context.Context, data []byte, ends bool) (int, e
 	return len(data), nil
 }
 
+// continuesLongLine spares each small write of a long line the search through all of it.
+func (w *frameWriter) continuesLongLine(data []byte) bool {
+	return w.framing != message.Length && len(w.tail) > dc.MaxValueBytes && bytes.IndexByte(data, '\n') < 0 &&
+		len(w.tail)+len(data) <= w.framing.MaxContentBytes(w.limitBytes)
+}
+
 // commitFrames gives what is not committed of data. With ends, that ends a line.
 func (w *frameWriter) commitFrames(ctx context.Context, data []byte, ends bool) (rest []byte, err error) {
 	if rest, err = w.commitAll(ctx, data, ends); len(rest) < len(data) {
@@ -168,12 +187,24 @@ func (w *frameWriter) commitFrames(ctx context.Context, data []byte, ends bool) 
 	return rest, err
 }
 
-func (b batcher) commitAll(ctx context.Context, data []byte, ends bool) (rest []byte, err error) {
+// cut is [message.Framing.Cut] with the topic's limit.
+func (b *batcher) cut(ctx context.Context, data []byte) (content []byte, size int, err error) {
+	content, size, err = b.framing.CutUpTo(data, max(b.limitBytes, dc.MaxValueBytes))
+	if err == nil || b.askLimit == nil {
+		return content, size, err
+	}
+	if b.limitBytes, err = b.askLimit(ctx); err != nil {
+		return nil, 0, err
+	}
+	return b.framing.CutUpTo(data, b.limitBytes)
+}
+
+func (b *batcher) commitAll(ctx context.Context, data []byte, ends bool) (rest []byte, err error) {
 	for {
 		var contents [][]byte
 		taken := 0
 		for len(contents) < b.most {
-			content, size, err := b.framing.Cut(data[taken:])
+			content, size, err := b.cut(ctx, data[taken:])
 			if err != nil {
 				return data, err
 			}

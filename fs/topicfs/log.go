@@ -187,7 +187,7 @@ func (f *logFile) Open(ctx context.Context, flags uint32) (synth.Handle, error) 
 		most = dc.MaxTopicParts
 	}
 	h.frameWriter = newFrameWriter(ctx, f.key, set.Framing, most, h.publishFrames)
-	h.hold, h.startsLine = set.HoldUnterminated, h.mayStartLine
+	h.hold, h.startsLine, h.askLimit = set.HoldUnterminated, h.mayStartLine, f.messageLimit
 	if h.rule = logRule(set.Framing, set.HoldUnterminated); resumed {
 		h.restore(saved.Writer)
 	}

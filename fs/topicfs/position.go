@@ -84,7 +84,7 @@ func (f offsetFile) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
 	if err != nil {
 		return nil, err
 	}
-	seeks := batcher{message.Line, dc.MaxTopicPartitions, f.group.seek}
+	seeks := batcher{framing: message.Line, most: dc.MaxTopicPartitions, commit: f.group.seek}
 	return offsetHandle{value, openCommands(ctx, f.Key(), f, seeks, saved.Writer)}, nil
 }
 

@@ -22,6 +22,13 @@ func (t topic) produce(k string) synth.File {
 	attr.Mode |= attr.Mode << 1 // who may publish may read the answer
 	return synth.Clone(k, synth.CloneSpec{
 		Attr: attr, Resumes: true, Usage: produceUsage, Max: message.MaxJSONBytes,
+		Larger: func(ctx context.Context) (int, string) {
+			limit, err := t.messageLimit(ctx)
+			if err != nil {
+				return message.MaxJSONBytes, fmt.Sprintf("; the topic's max-message-bytes is not known: %v", err)
+			}
+			return message.JSON.MaxContentBytes(limit), ", which grows with the topic's max-message-bytes"
+		},
 		Validate: func(ctx context.Context, request []byte) error {
 			p, err := t.parseProduce(ctx, request)
 			if err != nil {
@@ -48,6 +55,12 @@ func (t topic) produce(k string) synth.File {
 			return synth.Bytes(answer), nil
 		},
 	})
+}
+
+// messageLimit asks the topic's home, so it is only for what is too large for the limit that is known.
+func (t topic) messageLimit(ctx context.Context) (sizeBytes int, _ error) {
+	set, err := t.store.Settings(ctx, t.d)
+	return set.MessageLimit(), err
 }
 
 func (t topic) publish(ctx context.Context, p publication) error {

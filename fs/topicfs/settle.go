@@ -37,7 +37,8 @@ func (f settleFile) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
 		return nil, err
 	}
 	// A line may be as long as any of `take`.
-	return openCommands(ctx, f.Key(), f, batcher{message.JSON, dc.MaxTopicTake, f.settle}, saved), nil
+	ids := batcher{framing: message.JSON, most: dc.MaxTopicTake, commit: f.settle}
+	return openCommands(ctx, f.Key(), f, ids, saved), nil
 }
 
 // Judge implements lines.Grammar. An id alone takes effect at once: only that tells whether its lease is still valid.

@@ -68,6 +68,13 @@ type layout struct {
 
 func (l *layout) partitions() uint32 { return uint32(max(1, len(l.set.Groups))) }
 
+// large tells whether the topic takes messages above dc.MaxValueBytes.
+func (l *layout) large() bool { return l.set.MaxMessageBytes > dc.MaxValueBytes }
+
+func (l *layout) messageLimit() int {
+	return TopicSettings{MaxMessageBytes: l.set.MaxMessageBytes}.MessageLimit()
+}
+
 func (l *layout) groupOf(partition uint32) dc.GroupID {
 	if partition == 0 {
 		return l.d.Group
@@ -278,19 +285,19 @@ func (t *Topics) stat(ctx context.Context, d Descriptor, g dc.GroupID, o statOpt
 }
 
 // withLayout calls fn with a topic's layout, and again while that is refused as not the current one or while what fn refuses (dc.Invalid) may be
-// for that reason.
+// for that reason. So may dc.TooLarge.
 func (t *Topics) withLayout(ctx context.Context, d Descriptor, fn func(*layout) error) error {
 	l, err := t.layout(ctx, d)
 	for backoff := newBackoff(); err == nil; {
 		refused := fn(l)
-		if !errors.Is(refused, dc.Conflict) && !errors.Is(refused, dc.Invalid) {
+		if !errors.Is(refused, dc.Conflict) && !errors.Is(refused, dc.Invalid) && !errors.Is(refused, dc.TooLarge) {
 			return refused
 		}
 		was := l.set.Version
 		if l, _, err = t.askHome(ctx, d); err != nil || l.set.Version != was {
 			continue
 		}
-		if errors.Is(refused, dc.Invalid) {
+		if !errors.Is(refused, dc.Conflict) {
 			return refused
 		}
 		if !backoff.Wait(ctx) { // a parcel is on its way to the group that refused

@@ -33,8 +33,15 @@ type Run struct {
 
 // Append publishes all messages of a run or none, at consecutive offsets, and returns the first of those.
 func (t *Topics) Append(ctx context.Context, d Descriptor, run Run) (offset uint64, err error) {
+	offset, _, err = t.AppendTimed(ctx, d, run)
+	return offset, err
+}
+
+// AppendTimed is [Topics.Append], and also returns the timestamp that a topic with [TopicSettings.AppendTime] has given
+// the messages. That is 0 for any other topic, and for a repetition of messages that have been removed.
+func (t *Topics) AppendTimed(ctx context.Context, d Descriptor, run Run) (offset uint64, timeMs int64, err error) {
 	if err := t.c.cfg.Formats.Check(dc.Format013); err != nil {
-		return 0, err
+		return 0, 0, err
 	}
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
@@ -43,34 +50,34 @@ func (t *Topics) Append(ctx context.Context, d Descriptor, run Run) (offset uint
 		_, _, err = t.askHome(ctx, d)
 	}
 	if err != nil {
-		return 0, missingPartition(err)
+		return 0, 0, missingPartition(err)
 	}
 	weight := pendingWeight(run.SizeBytes)
 	if t.pending.Acquire(ctx, weight) != nil {
-		return 0, errTooMuchPending
+		return 0, 0, errTooMuchPending
 	}
 	defer t.pending.Release(weight)
 	err = t.withLayout(ctx, d, func(l *layout) error {
 		if run.Partition >= l.partitions() { // a slow answer has brought back an older layout
 			return dc.Conflict
 		}
-		parts, err := run.pack(l, t.c.cfg.Formats.Check(dc.Format014) == nil)
+		publish, err := run.pack(l, t.c.cfg.Formats.Check(dc.Format014) == nil)
 		if err != nil {
 			return err
 		}
-		g, publish := l.groupOf(run.Partition), &command.TopicPublish{SettingsVersion: l.set.Version, Parts: parts}
+		g := l.groupOf(run.Partition)
 		results, err := t.change(ctx, g, &command.TopicCommand{
 			Topic: d.ID, Op: &command.TopicCommand_Publish{Publish: publish}, Sequence: run.Sequence,
 		})
 		if err == nil {
-			offset = uint64(results[g].Offsets[0])
+			offset, timeMs = uint64(results[g].Offsets[0]), int64(results[g].TimeMs)
 		}
 		return err
 	})
 	if errors.Is(err, dc.NotFound) {
 		t.meta.Forget(dc.KindTopic, d.Name)
 	}
-	return offset, err
+	return offset, timeMs, err
 }
 
 // missingPartition translates an error of layoutWith.
@@ -86,17 +93,22 @@ func (run Run) checkSize(l *layout) error {
 		return dc.Errorf(dc.TooLarge, "", "", "a batch of %d bytes exceeds the topic's max.message.bytes of %d",
 			run.SentBytes, limit)
 	}
+	if run.SizeBytes > dc.MaxKafkaBatchBytes && !l.large() {
+		return dc.Errorf(dc.TooLarge, "", "", "the records of a batch exceed the limit of %d bytes "+
+			"(MaxKafkaBatchBytes) of a topic whose max.message.bytes is not raised", dc.MaxKafkaBatchBytes)
+	}
 	return nil
 }
 
 // pack gives messages the flag message.Unrestricted where they need it, if that is allowed.
-func (run Run) pack(l *layout, unrestricted bool) (parts []*command.TopicPart, _ error) {
+func (run Run) pack(l *layout, unrestricted bool) (*command.TopicPublish, error) {
 	if err := run.checkSize(l); err != nil {
 		return nil, err
 	}
 	b := batch.Builder{Head: batch.Head{Framing: message.Framing(l.set.Framing)}}
+	publish := &command.TopicPublish{SettingsVersion: l.set.Version, Large: l.large(), TellTime: l.set.AppendTime}
 	finish := func() {
-		parts = append(parts, &command.TopicPart{
+		publish.Parts = append(publish.Parts, &command.TopicPart{
 			Topic: l.d.ID, Partition: run.Partition, Group: uint64(l.groupOf(run.Partition)), Batch: b.Finish(true),
 		})
 	}
@@ -105,7 +117,7 @@ func (run Run) pack(l *layout, unrestricted bool) (parts []*command.TopicPart, _
 		if err != nil {
 			return nil, err
 		}
-		if unrestricted && m.Check(b.Framing) != nil {
+		if unrestricted && m.CheckUpTo(b.Framing, l.messageLimit()) != nil {
 			m.Flags |= message.Unrestricted
 		}
 		if err := p.address(l, m, to); err != nil {
@@ -125,7 +137,7 @@ func (run Run) pack(l *layout, unrestricted bool) (parts []*command.TopicPart, _
 	if n == 0 {
 		return nil, dc.Errorf(dc.Invalid, "", "", "there is no message to publish")
 	}
-	return parts, topic.CheckParts(parts)
+	return publish, topic.CheckPublish(publish)
 }
 
 // framingHint is for publishers who may never have seen the mount.

@@ -122,7 +122,7 @@ func (t *Topics) publish(ctx context.Context, d Descriptor, messages []Outgoing,
 			via = d.Group
 		}
 		results, err := t.change(ctx, via, &command.TopicCommand{
-			Topic: d.ID, Op: &command.TopicCommand_Publish{Publish: &command.TopicPublish{SettingsVersion: l.set.Version, Parts: p.parts}},
+			Topic: d.ID, Op: &command.TopicCommand_Publish{Publish: p.publish()},
 			Quotas: p.otherQuotas(),
 		})
 		if err == nil {
@@ -149,6 +149,7 @@ type packing struct {
 	together bool
 	turn     uint32 // the last that was taken, plus one
 	viaHome  bool   // only the home can decide it
+	large    bool   // one of its topics takes large messages
 	timed    bool   // a message so far is to be delayed
 
 	parts    []*command.TopicPart
@@ -188,6 +189,7 @@ func (t *Topics) pack(ctx context.Context, p *packing, messages []Outgoing) erro
 			return dc.Errorf(dc.KindOf(err), "", "", "message %d: %w", i+1, err)
 		}
 		messages[i].Partitioned = l.partitions() > 1
+		p.large = p.large || l.large()
 		n := p.partFor(l, m.Partition, h)
 		b := &p.builders[n]
 		if p.timed = p.timed || h.Delay != 0 || !h.Due.IsZero(); b.Count == 0 && !p.timed && !p.viaHome { // with these, parts may be many and small
@@ -204,7 +206,11 @@ func (p *packing) finish() error {
 	for n, part := range p.parts {
 		part.Batch = p.builders[n].Finish(true)
 	}
-	return topic.CheckParts(p.parts)
+	return topic.CheckPublish(p.publish())
+}
+
+func (p *packing) publish() *command.TopicPublish {
+	return &command.TopicPublish{SettingsVersion: p.own.set.Version, Parts: p.parts, Large: p.large}
 }
 
 var plain Handling
@@ -246,7 +252,10 @@ func (p *packing) address(l *layout, m *message.Message, h *Handling) (err error
 		}
 		m.Partition = (p.turn - 1) % l.partitions()
 	}
-	return m.Check(message.Framing(l.set.Framing))
+	if l.set.AppendTime {
+		m.Stamp()
+	}
+	return m.CheckUpTo(message.Framing(l.set.Framing), l.messageLimit())
 }
 
 // partitionOfKey is the jump consistent hash (Lamping and Veach, 2014) of a key's FNV-1a: when partitions become more, a key stays or moves to

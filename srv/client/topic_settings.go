@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -31,6 +32,29 @@ type TopicSettings struct {
 	// Safeguards are changed by [Topics.SetSafeguards], not by [Topics.Set].
 	Safeguards Safeguards
 	Kafka      KafkaSettings
+	// MaxMessageBytes raises the limit of a message's value; 0: dc.MaxValueBytes. It needs the format of 0.16.
+	MaxMessageBytes uint64
+	// AppendTime makes the time of its append the timestamp of each new message. It needs the format of 0.16.
+	AppendTime bool
+}
+
+// MessageLimit is the size in bytes of the largest value that the topic takes.
+func (s TopicSettings) MessageLimit() int {
+	return int(min(max(s.MaxMessageBytes, dc.MaxValueBytes), dc.MaxTopicMessageBytes))
+}
+
+// SetMessageLimit sets the nearest limit that a topic can have. A new one replaces Kafka's max.message.bytes.
+func (s *TopicSettings) SetMessageLimit(sizeBytes uint64) {
+	if sizeBytes = min(sizeBytes, dc.MaxTopicMessageBytes); sizeBytes <= dc.MaxValueBytes {
+		sizeBytes = 0
+	}
+	if sizeBytes == s.MaxMessageBytes {
+		return
+	}
+	others := slices.DeleteFunc(slices.Collect(strings.Lines(s.Kafka.Configs)), func(line string) bool {
+		return strings.HasPrefix(line, "max.message.bytes=")
+	})
+	s.MaxMessageBytes, s.Kafka.MaxBatchBytes, s.Kafka.Configs = sizeBytes, 0, strings.Join(others, "")
 }
 
 // KafkaSettings are the settings that only Kafka's clients change. All but the zero value need the format of 0.14.
@@ -59,6 +83,7 @@ func (l *layout) settings() TopicSettings {
 		Partitions: int(l.partitions()), Framing: message.Framing(s.Framing), Key: s.Key, Retention: millis(s.RetentionMs), RetentionBytes: s.RetentionBytes,
 		Compact: millis(s.CompactMs), Dedupe: cmp.Or(millis(s.DedupeMs), dc.TopicDedupe), SegmentBytes: cmp.Or(s.SegmentBytes, dc.TopicSegmentBytes), Temporary: millis(s.TemporaryMs),
 		HoldUnterminated: s.HoldUnterminated, Safeguards: safeguardsOf(s.Safeguards), Kafka: KafkaSettingsOf(s),
+		MaxMessageBytes: s.MaxMessageBytes, AppendTime: s.AppendTime,
 	}
 }
 
@@ -91,6 +116,11 @@ func (t *Topics) Set(ctx context.Context, d Descriptor, edit func(*TopicSettings
 				return err
 			}
 		}
+		if s.MaxMessageBytes != 0 || s.AppendTime {
+			if err := t.c.cfg.Formats.Check(dc.Format016); err != nil {
+				return err
+			}
+		}
 		if err := t.checkFraming(ctx, l, s.Framing); err != nil {
 			return err
 		}
@@ -103,6 +133,7 @@ func (t *Topics) Set(ctx context.Context, d Descriptor, edit func(*TopicSettings
 			CompactMs: inMillis(s.Compact), DedupeMs: inMillis(s.Dedupe), SegmentBytes: s.SegmentBytes, TemporaryMs: inMillis(s.Temporary),
 			HoldUnterminated: s.HoldUnterminated, KafkaConfigs: s.Kafka.Configs, MaxBatchBytes: s.Kafka.MaxBatchBytes,
 			TombstoneMs: inMillis(s.Kafka.TombstoneAge), CompactWithinMs: inMillis(s.Kafka.CompactWithin),
+			MaxMessageBytes: s.MaxMessageBytes, AppendTime: s.AppendTime,
 		}
 		_, err = t.change(ctx, d.Group, &command.TopicCommand{Topic: d.ID, Op: &command.TopicCommand_Set{Set: &command.TopicSet{Settings: set}}})
 		return err

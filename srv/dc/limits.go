@@ -83,6 +83,11 @@ const (
 	MinTopicSegmentBytes = 64 * KiB
 	MaxTopicSegmentBytes = GiB
 
+	// MaxTopicMessageBytes is the most that a topic can set in the place of MaxValueBytes. MaxTopicLargePublishBytes
+	// then takes the place of MaxTopicPublishBytes.
+	MaxTopicMessageBytes      = 8 * MiB
+	MaxTopicLargePublishBytes = 10 * MiB
+
 	MaxTopicGroups     = 1000             // consumer groups of one topic
 	MaxTopicInFlight   = 20_000           // flights of one consumer group in one Raft group, and as many more with a priority
 	MaxTopicTake       = 1024             // messages taken or settled by one request

@@ -186,7 +186,8 @@ func listenUnix(dir string) (net.Listener, error) {
 
 func newAdminServer(n *Node) *grpc.Server {
 	creds := peerCreds{inProcess: n.cfg.AdminListener != nil}
-	s := grpc.NewServer(grpc.Creds(creds), grpc.UnaryInterceptor(n.serveCall), grpc.StreamInterceptor(n.serveStream))
+	s := grpc.NewServer(grpc.Creds(creds), grpc.UnaryInterceptor(n.serveCall), grpc.StreamInterceptor(n.serveStream),
+		grpc.MaxRecvMsgSize(dc.MaxTopicLargePublishBytes)) // the restore of a topic sends its messages whole
 	dcpb.RegisterAdminServer(daemonServices{s, n.id.Node}, &adminServer{n.trees.admin, n})
 	dcpb.RegisterUpgradeServer(daemonServices{s, n.id.Node}, upgradeServer{n: n})
 	for _, t := range n.trees.opened {

@@ -182,7 +182,7 @@ func (s *Service) checkChange(ctx context.Context, c *guard.Call, r *dcpb.TopicC
 	}
 	switch op := r.Command.GetOp().(type) {
 	case *command.TopicCommand_Publish:
-		return a.publish(ctx, op.Publish.GetParts())
+		return a.publish(ctx, op.Publish)
 	case *command.TopicCommand_Set:
 		if len(op.Set.GetConsumerGroups()) > 0 {
 			return dc.Errorf(dc.Denied, "", a.name, "only a daemon sends consumer groups with the settings")
@@ -214,12 +214,12 @@ func (a *access) own() error {
 	return a.s.cfg.Auth.AuthorizeBelow(a.call.Who, dc.VerbWrite, "topics/"+a.name)
 }
 
-func (a *access) publish(ctx context.Context, parts []*command.TopicPart) error {
-	if err := cmp.Or(a.write(), topic.CheckParts(parts)); err != nil {
+func (a *access) publish(ctx context.Context, c *command.TopicPublish) error {
+	if err := cmp.Or(a.write(), topic.CheckPublish(c)); err != nil {
 		return err
 	}
 	checked := []uint64{a.id}
-	for _, part := range parts {
+	for _, part := range c.GetParts() {
 		if !slices.Contains(checked, part.Topic) {
 			if _, err := a.writable(ctx, part.Topic); err != nil {
 				return err
@@ -271,6 +271,9 @@ func (a *access) checkBatch(part *command.TopicPart) error {
 	}
 	if err == nil && flags&message.Unrestricted != 0 {
 		err = a.s.cfg.Formats.Check(dc.Format014)
+	}
+	if err == nil && batch.Large(part.Batch) {
+		err = a.s.cfg.Formats.Check(dc.Format016)
 	}
 	return err
 }

@@ -19,6 +19,11 @@ func (t *term) propose(ctx context.Context, id dc.RequestID, c *command.TopicCom
 	proposed := &command.TopicCommand{Version: topic.Version, Group: uint64(t.replica.Group()), Topic: c.Topic, Op: c.Op}
 	proposed.Sequence, proposed.IndexTimestamps = c.Sequence, t.cfg.Formats.Check(dc.Format013) == nil
 	proposed.PackTombstones = t.cfg.Formats.Check(dc.Format016) == nil
+	done, err := t.stage(ctx, proposed)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
 	f := &gate.Command{ID: id, KeepsDirs: func() bool { return t.keepsLeased(c) }}
 	f.Dirs, f.Values = footprintOf(c)
 	f.Measure = func(ctx context.Context) (err error) {
@@ -78,7 +83,8 @@ func footprintOf(c *command.TopicCommand) (dirs, ends []shortlease.Key) {
 		}
 		return dirs, nil
 	case *command.TopicCommand_Seek, *command.TopicCommand_Delivered, *command.TopicCommand_Sweep,
-		*command.TopicCommand_Commit, *command.TopicCommand_Coordinate, *command.TopicCommand_SaveMembers:
+		*command.TopicCommand_Commit, *command.TopicCommand_Coordinate, *command.TopicCommand_SaveMembers,
+		*command.TopicCommand_Stage:
 		return nil, nil
 	}
 	return nil, whole

@@ -166,6 +166,9 @@ func (s *Service) Change(ctx context.Context, r *dcpb.TopicChangeRequest) (*comm
 	if err == nil && (c.GetCommit().GetMembership() != 0 || c.GetPutGroup().GetSettings().GetExpiresMs() != 0) {
 		err = s.cfg.Formats.Check(dc.Format014)
 	}
+	if err == nil && needsFormat016(c) {
+		err = s.cfg.Formats.Check(dc.Format016)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -176,7 +179,29 @@ func (s *Service) Change(ctx context.Context, r *dcpb.TopicChangeRequest) (*comm
 	if err == nil && c.GetDrop() != nil {
 		err = t.reportTrashed(ctx, c.Topic)
 	}
+	if err == nil && c.Sequence != nil && c.GetPublish().TellTime && result.TimeMs == 0 { // a producer's repetition
+		result.TimeMs = t.appendedAt(c.GetPublish().Parts[0], uint64(result.Offsets[0]))
+	}
 	return result, err
+}
+
+func needsFormat016(c *command.TopicCommand) bool {
+	publish, set := c.GetPublish(), c.GetSet().GetSettings()
+	return publish.GetLarge() || publish.GetTellTime() || set.GetMaxMessageBytes() != 0 || set.GetAppendTime()
+}
+
+// appendedAt returns the time of the message at an offset of the part's partition; 0 if it cannot be read any more.
+func (t *term) appendedAt(part *command.TopicPart, offset uint64) (ms uint64) {
+	_ = t.replica.Local(func(rd storage.Reader) error { // the publish has succeeded all the same
+		for r := range topic.ReadPartition(rd, part.Topic, part.Partition).Records(rd, topic.AtOffset(offset)) {
+			if r.Offset <= offset {
+				ms = r.TimeMs
+			}
+			break
+		}
+		return nil
+	})
+	return ms
 }
 
 func checkGroupName(name string) error {

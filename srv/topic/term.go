@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/internal/gate"
@@ -39,6 +41,9 @@ type term struct {
 	overdue overdueMessages // only tick uses it
 
 	starting starting
+
+	staging   *semaphore.Weighted // held while the group's staged pieces are in use
+	unstaging bell
 
 	timers, garbage, tending bell
 	noDraftUntil             time.Time // of the goroutine that tends
@@ -82,6 +87,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 		timers: newBell(), garbage: newBell(), tending: newBell(), dirs: shortlease.NewDirs(r, ctx.Done(), nil),
 		untended: map[uint64]time.Time{}, couriers: map[dc.GroupID]*courier{}, dealers: map[uint64]map[string]*dealer{}, listeners: map[any]map[bell]bool{},
 	}
+	t.staging, t.unstaging = semaphore.NewWeighted(1), newBell()
 	t.gate = gate.New(gate.Config{Replica: r, Ended: t.over, Dirs: t.dirs, Values: &t.ends, Barrier: t.barrier})
 	t.start(t.gate.Run)
 	end := s.leaders.Begin(r.Group(), t) // from here on t hears of events; what was before is read by takeOver
@@ -124,6 +130,7 @@ func (t *term) takeOver(ctx context.Context) (time.Duration, error) {
 	t.start(func(ctx context.Context) { t.chore(ctx, "timers", t.timers, t.tick) })
 	t.start(func(ctx context.Context) { t.chore(ctx, "garbage", t.garbage, t.sweep) })
 	t.start(func(ctx context.Context) { t.chore(ctx, "retention", t.tending, t.tend) })
+	t.start(func(ctx context.Context) { t.chore(ctx, "staged pieces", t.unstaging, t.unstage) })
 	t.serving.Store(true)
 	return never, nil
 }

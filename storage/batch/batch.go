@@ -12,7 +12,10 @@ import (
 
 const (
 	// MaxBytes bounds a batch, compressed or not: one that is not full yet, and the largest message.
-	MaxBytes  = dc.MaxValueBytes + 2*fullBytes
+	MaxBytes = dc.MaxValueBytes + 2*fullBytes
+	// maxLargeBytes is the same for a topic that takes larger messages, from the format of 0.16 on.
+	maxLargeBytes = dc.MaxTopicMessageBytes + 4*fullBytes
+
 	fullBytes = 64 * dc.KiB
 	packBytes = 256 // less is not worth an attempt to compress
 	headBytes = 4 * binary.MaxVarintLen64
@@ -125,16 +128,36 @@ func (b *Builder) Finish(compress bool) []byte {
 	return out
 }
 
-// ReadHead gives the head of a batch; dc.Invalid if it has none, or is beyond MaxBytes.
+// ReadHead gives the head of a batch; dc.Invalid if it has none, or is too large for any topic.
 func ReadHead(batch []byte) (Head, error) {
 	d := decoder{b: batch}
 	return d.head()
 }
 
+// CheckHead is the error of [ReadHead]. Unless large, it also refuses a batch that is stored in more than MaxBytes.
+func CheckHead(batch []byte, large bool) error {
+	d := decoder{b: batch}
+	if _, err := d.head(); err != nil || !large && len(d.b) > MaxBytes {
+		return errDamaged
+	}
+	return nil
+}
+
+// Large tells whether the messages of a batch take more than MaxBytes, which releases before 0.16 cannot open.
+func Large(batch []byte) bool {
+	d := decoder{b: batch}
+	if _, err := d.head(); err == nil && batch[0]&packedBit != 0 {
+		n, _ := s2.DecodedLen(d.b) // Open reports damage
+		return n > MaxBytes
+	}
+	return len(d.b) > MaxBytes
+}
+
 func (d *decoder) head() (Head, error) {
 	flags := d.number()
 	h := Head{Framing: message.Framing(flags & framingBits), Urgent: flags&urgentBit != 0, Count: d.number(), Span: d.number(), LogBytes: d.number()}
-	if d.bad || h.Framing > message.JSON || h.Count == 0 || h.Span < h.Count || h.Span > MaxBytes || len(d.b) > MaxBytes {
+	if d.bad || h.Framing > message.JSON || h.Count == 0 || h.Span < h.Count || h.Span > MaxBytes ||
+		len(d.b) > maxLargeBytes {
 		return h, errDamaged
 	}
 	return h, nil
@@ -155,7 +178,7 @@ func Open(batch []byte, offset uint64) (Reader, error) {
 		return Reader{}, err
 	}
 	if batch[0]&packedBit != 0 {
-		if n, err := s2.DecodedLen(d.b); err != nil || n > MaxBytes {
+		if n, err := s2.DecodedLen(d.b); err != nil || n > maxLargeBytes {
 			return Reader{}, errDamaged
 		}
 		if d.b, err = s2.Decode(nil, d.b); err != nil {

@@ -15,7 +15,8 @@ const (
 	hasHeaders
 	hasPriority
 	hasTimestamp
-	hasFlags // format 0.13; they come first, and with message.HeaderList a number after each header says if it is null
+	hasFlags  // format 0.13; they come first, and with message.HeaderList a number after each header says if it is null
+	isStamped // format 0.16; nothing follows for it, so earlier releases ignore it
 )
 
 // AppendMessage encodes what was published of one message, outside of a batch.
@@ -33,6 +34,9 @@ func ReadMessage(b []byte) (m message.Message, err error) {
 func appendMessage(dst []byte, m *message.Message, gap uint64) []byte {
 	parts := len(dst)
 	dst = append(dst, 0)
+	if m.Stamped {
+		dst[parts] |= isStamped
+	}
 	if m.Flags != 0 {
 		dst[parts] |= hasFlags
 		dst = binary.AppendUvarint(dst, uint64(m.Flags))
@@ -81,6 +85,7 @@ type decoder struct {
 func (d *decoder) message(m *message.Message) (gap uint64) {
 	*m = message.Message{}
 	parts := d.number()
+	m.Stamped = parts&isStamped != 0
 	if parts&hasFlags != 0 {
 		m.Flags = message.Flags(d.number())
 	}

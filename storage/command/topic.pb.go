@@ -9,12 +9,11 @@
 package command
 
 import (
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
-
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -54,6 +53,8 @@ type TopicCommand struct {
 	//	*TopicCommand_SaveMembers
 	//	*TopicCommand_ExpireGroup
 	//	*TopicCommand_Release
+	//	*TopicCommand_Stage
+	//	*TopicCommand_Staged
 	Op              isTopicCommand_Op `protobuf_oneof:"op"`
 	Quotas          []*TopicQuota     `protobuf:"bytes,71,rep,name=quotas,proto3" json:"quotas,omitempty"`                                           // of a publish; set by the leader
 	Sequence        *TopicSequence    `protobuf:"bytes,40,opt,name=sequence,proto3" json:"sequence,omitempty"`                                       // of a publish; format 0.13
@@ -310,6 +311,24 @@ func (x *TopicCommand) GetRelease() *TopicRelease {
 	return nil
 }
 
+func (x *TopicCommand) GetStage() *TopicStage {
+	if x != nil {
+		if x, ok := x.Op.(*TopicCommand_Stage); ok {
+			return x.Stage
+		}
+	}
+	return nil
+}
+
+func (x *TopicCommand) GetStaged() *TopicStaged {
+	if x != nil {
+		if x, ok := x.Op.(*TopicCommand_Staged); ok {
+			return x.Staged
+		}
+	}
+	return nil
+}
+
 func (x *TopicCommand) GetQuotas() []*TopicQuota {
 	if x != nil {
 		return x.Quotas
@@ -423,7 +442,15 @@ type TopicCommand_ExpireGroup struct {
 }
 
 type TopicCommand_Release struct {
-	Release *TopicRelease `protobuf:"bytes,160,opt,name=release,proto3,oneof"` // format 0.16
+	Release *TopicRelease `protobuf:"bytes,160,opt,name=release,proto3,oneof"` // format 0.16, like the next two
+}
+
+type TopicCommand_Stage struct {
+	Stage *TopicStage `protobuf:"bytes,161,opt,name=stage,proto3,oneof"`
+}
+
+type TopicCommand_Staged struct {
+	Staged *TopicStaged `protobuf:"bytes,162,opt,name=staged,proto3,oneof"`
 }
 
 func (*TopicCommand_Publish) isTopicCommand_Op() {}
@@ -468,6 +495,124 @@ func (*TopicCommand_ExpireGroup) isTopicCommand_Op() {}
 
 func (*TopicCommand_Release) isTopicCommand_Op() {}
 
+func (*TopicCommand_Stage) isTopicCommand_Op() {}
+
+func (*TopicCommand_Staged) isTopicCommand_Op() {}
+
+// TopicStage stores a piece of an operation that is too large for one command. One without data removes all pieces.
+type TopicStage struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"` // of the operation
+	Index         uint32                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
+	Data          []byte                 `protobuf:"bytes,3,opt,name=data,proto3" json:"data,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicStage) Reset() {
+	*x = TopicStage{}
+	mi := &file_topic_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicStage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicStage) ProtoMessage() {}
+
+func (x *TopicStage) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicStage.ProtoReflect.Descriptor instead.
+func (*TopicStage) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *TopicStage) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *TopicStage) GetIndex() uint32 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *TopicStage) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+// TopicStaged stands for the operation of the TopicCommand that the pieces encode.
+type TopicStaged struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	Pieces        uint32                 `protobuf:"varint,2,opt,name=pieces,proto3" json:"pieces,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicStaged) Reset() {
+	*x = TopicStaged{}
+	mi := &file_topic_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicStaged) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicStaged) ProtoMessage() {}
+
+func (x *TopicStaged) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicStaged.ProtoReflect.Descriptor instead.
+func (*TopicStaged) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *TopicStaged) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *TopicStaged) GetPieces() uint32 {
+	if x != nil {
+		return x.Pieces
+	}
+	return 0
+}
+
 // TopicRelease fires timers of delayed messages that are due, ahead of other timers. It may fire only the first ones.
 type TopicRelease struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -478,7 +623,7 @@ type TopicRelease struct {
 
 func (x *TopicRelease) Reset() {
 	*x = TopicRelease{}
-	mi := &file_topic_proto_msgTypes[1]
+	mi := &file_topic_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -490,7 +635,7 @@ func (x *TopicRelease) String() string {
 func (*TopicRelease) ProtoMessage() {}
 
 func (x *TopicRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[1]
+	mi := &file_topic_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -503,7 +648,7 @@ func (x *TopicRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicRelease.ProtoReflect.Descriptor instead.
 func (*TopicRelease) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{1}
+	return file_topic_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *TopicRelease) GetTimers() [][]byte {
@@ -526,7 +671,7 @@ type TopicSequence struct {
 
 func (x *TopicSequence) Reset() {
 	*x = TopicSequence{}
-	mi := &file_topic_proto_msgTypes[2]
+	mi := &file_topic_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -538,7 +683,7 @@ func (x *TopicSequence) String() string {
 func (*TopicSequence) ProtoMessage() {}
 
 func (x *TopicSequence) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[2]
+	mi := &file_topic_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -551,7 +696,7 @@ func (x *TopicSequence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSequence.ProtoReflect.Descriptor instead.
 func (*TopicSequence) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{2}
+	return file_topic_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *TopicSequence) GetProducer() uint64 {
@@ -594,7 +739,7 @@ type TopicQuota struct {
 
 func (x *TopicQuota) Reset() {
 	*x = TopicQuota{}
-	mi := &file_topic_proto_msgTypes[3]
+	mi := &file_topic_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -606,7 +751,7 @@ func (x *TopicQuota) String() string {
 func (*TopicQuota) ProtoMessage() {}
 
 func (x *TopicQuota) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[3]
+	mi := &file_topic_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -619,7 +764,7 @@ func (x *TopicQuota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicQuota.ProtoReflect.Descriptor instead.
 func (*TopicQuota) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{3}
+	return file_topic_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *TopicQuota) GetTopic() uint64 {
@@ -648,15 +793,16 @@ type TopicResult struct {
 	CoordinatorEpoch uint64                 `protobuf:"varint,50,opt,name=coordinator_epoch,json=coordinatorEpoch,proto3" json:"coordinator_epoch,omitempty"`
 	// For each part of a publish: the offset of its first message, or a negative number (topic.Forwarded, Delayed, Duplicate).
 	Offsets       []int64        `protobuf:"zigzag64,1,rep,packed,name=offsets,proto3" json:"offsets,omitempty"`
-	Tickets       []*TopicTicket `protobuf:"bytes,2,rep,name=tickets,proto3" json:"tickets,omitempty"` // what other groups have still to do of it
-	Draft         uint64         `protobuf:"varint,3,opt,name=draft,proto3" json:"draft,omitempty"`    // of a compaction
+	Tickets       []*TopicTicket `protobuf:"bytes,2,rep,name=tickets,proto3" json:"tickets,omitempty"`                // what other groups have still to do of it
+	Draft         uint64         `protobuf:"varint,3,opt,name=draft,proto3" json:"draft,omitempty"`                   // of a compaction
+	TimeMs        uint64         `protobuf:"varint,160,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"` // of a publish with tell_time; 0: not known
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TopicResult) Reset() {
 	*x = TopicResult{}
-	mi := &file_topic_proto_msgTypes[4]
+	mi := &file_topic_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -668,7 +814,7 @@ func (x *TopicResult) String() string {
 func (*TopicResult) ProtoMessage() {}
 
 func (x *TopicResult) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[4]
+	mi := &file_topic_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -681,7 +827,7 @@ func (x *TopicResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicResult.ProtoReflect.Descriptor instead.
 func (*TopicResult) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{4}
+	return file_topic_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *TopicResult) GetCoordinatorEpoch() uint64 {
@@ -712,6 +858,13 @@ func (x *TopicResult) GetDraft() uint64 {
 	return 0
 }
 
+func (x *TopicResult) GetTimeMs() uint64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
+}
+
 // TopicTicket names a parcel: the group at the other end, and its number.
 type TopicTicket struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -723,7 +876,7 @@ type TopicTicket struct {
 
 func (x *TopicTicket) Reset() {
 	*x = TopicTicket{}
-	mi := &file_topic_proto_msgTypes[5]
+	mi := &file_topic_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -735,7 +888,7 @@ func (x *TopicTicket) String() string {
 func (*TopicTicket) ProtoMessage() {}
 
 func (x *TopicTicket) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[5]
+	mi := &file_topic_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -748,7 +901,7 @@ func (x *TopicTicket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicTicket.ProtoReflect.Descriptor instead.
 func (*TopicTicket) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{5}
+	return file_topic_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *TopicTicket) GetGroup() uint64 {
@@ -770,13 +923,15 @@ type TopicPublish struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	SettingsVersion uint64                 `protobuf:"varint,1,opt,name=settings_version,json=settingsVersion,proto3" json:"settings_version,omitempty"` // of the command's topic, by which the parts were made
 	Parts           []*TopicPart           `protobuf:"bytes,2,rep,name=parts,proto3" json:"parts,omitempty"`
+	Large           bool                   `protobuf:"varint,160,opt,name=large,proto3" json:"large,omitempty"`                       // it has the limits of a topic with max_message_bytes; format 0.16, like the next
+	TellTime        bool                   `protobuf:"varint,161,opt,name=tell_time,json=tellTime,proto3" json:"tell_time,omitempty"` // the result is to say when the first part was appended
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
 
 func (x *TopicPublish) Reset() {
 	*x = TopicPublish{}
-	mi := &file_topic_proto_msgTypes[6]
+	mi := &file_topic_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -788,7 +943,7 @@ func (x *TopicPublish) String() string {
 func (*TopicPublish) ProtoMessage() {}
 
 func (x *TopicPublish) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[6]
+	mi := &file_topic_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -801,7 +956,7 @@ func (x *TopicPublish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicPublish.ProtoReflect.Descriptor instead.
 func (*TopicPublish) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{6}
+	return file_topic_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *TopicPublish) GetSettingsVersion() uint64 {
@@ -816,6 +971,20 @@ func (x *TopicPublish) GetParts() []*TopicPart {
 		return x.Parts
 	}
 	return nil
+}
+
+func (x *TopicPublish) GetLarge() bool {
+	if x != nil {
+		return x.Large
+	}
+	return false
+}
+
+func (x *TopicPublish) GetTellTime() bool {
+	if x != nil {
+		return x.TellTime
+	}
+	return false
 }
 
 // TopicPart is one batch for one partition. One with an id or a producer has one message.
@@ -838,7 +1007,7 @@ type TopicPart struct {
 
 func (x *TopicPart) Reset() {
 	*x = TopicPart{}
-	mi := &file_topic_proto_msgTypes[7]
+	mi := &file_topic_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -850,7 +1019,7 @@ func (x *TopicPart) String() string {
 func (*TopicPart) ProtoMessage() {}
 
 func (x *TopicPart) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[7]
+	mi := &file_topic_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -863,7 +1032,7 @@ func (x *TopicPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicPart.ProtoReflect.Descriptor instead.
 func (*TopicPart) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{7}
+	return file_topic_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TopicPart) GetTopic() uint64 {
@@ -959,17 +1128,19 @@ type TopicSettings struct {
 	HoldUnterminated bool                   `protobuf:"varint,11,opt,name=hold_unterminated,json=holdUnterminated,proto3" json:"hold_unterminated,omitempty"` // a line without a newline waits for its end or the close; needs the format of 0.12
 	Safeguards       *Safeguards            `protobuf:"bytes,70,opt,name=safeguards,proto3" json:"safeguards,omitempty"`                                      // a client's TopicSet leaves them as they are
 	// What only Kafka's clients set; format 0.14.
-	TombstoneMs     uint64 `protobuf:"varint,50,opt,name=tombstone_ms,json=tombstoneMs,proto3" json:"tombstone_ms,omitempty"`               // how long compaction keeps a deletion, if longer than dc.TopicTombstoneAge
-	CompactWithinMs uint64 `protobuf:"varint,51,opt,name=compact_within_ms,json=compactWithinMs,proto3" json:"compact_within_ms,omitempty"` // the longest that a large partition waits for compaction, if less than a day
-	MaxBatchBytes   uint64 `protobuf:"varint,52,opt,name=max_batch_bytes,json=maxBatchBytes,proto3" json:"max_batch_bytes,omitempty"`       // of a producer's batch as it is sent; 0: only the general limits
-	KafkaConfigs    string `protobuf:"bytes,53,opt,name=kafka_configs,json=kafkaConfigs,proto3" json:"kafka_configs,omitempty"`             // as the client has stated them, in lines of NAME=VALUE
+	TombstoneMs     uint64 `protobuf:"varint,50,opt,name=tombstone_ms,json=tombstoneMs,proto3" json:"tombstone_ms,omitempty"`                // how long compaction keeps a deletion, if longer than dc.TopicTombstoneAge
+	CompactWithinMs uint64 `protobuf:"varint,51,opt,name=compact_within_ms,json=compactWithinMs,proto3" json:"compact_within_ms,omitempty"`  // the longest that a large partition waits for compaction, if less than a day
+	MaxBatchBytes   uint64 `protobuf:"varint,52,opt,name=max_batch_bytes,json=maxBatchBytes,proto3" json:"max_batch_bytes,omitempty"`        // of a producer's batch as it is sent; 0: only the general limits
+	KafkaConfigs    string `protobuf:"bytes,53,opt,name=kafka_configs,json=kafkaConfigs,proto3" json:"kafka_configs,omitempty"`              // as the client has stated them, in lines of NAME=VALUE
+	MaxMessageBytes uint64 `protobuf:"varint,160,opt,name=max_message_bytes,json=maxMessageBytes,proto3" json:"max_message_bytes,omitempty"` // of a value; 0: dc.MaxValueBytes; format 0.16, like the next
+	AppendTime      bool   `protobuf:"varint,161,opt,name=append_time,json=appendTime,proto3" json:"append_time,omitempty"`                  // the time of the append replaces the publisher's timestamp
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
 
 func (x *TopicSettings) Reset() {
 	*x = TopicSettings{}
-	mi := &file_topic_proto_msgTypes[8]
+	mi := &file_topic_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -981,7 +1152,7 @@ func (x *TopicSettings) String() string {
 func (*TopicSettings) ProtoMessage() {}
 
 func (x *TopicSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[8]
+	mi := &file_topic_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -994,7 +1165,7 @@ func (x *TopicSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSettings.ProtoReflect.Descriptor instead.
 func (*TopicSettings) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{8}
+	return file_topic_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TopicSettings) GetVersion() uint64 {
@@ -1109,6 +1280,20 @@ func (x *TopicSettings) GetKafkaConfigs() string {
 	return ""
 }
 
+func (x *TopicSettings) GetMaxMessageBytes() uint64 {
+	if x != nil {
+		return x.MaxMessageBytes
+	}
+	return 0
+}
+
+func (x *TopicSettings) GetAppendTime() bool {
+	if x != nil {
+		return x.AppendTime
+	}
+	return false
+}
+
 // TopicState is the record of a topic.
 type TopicState struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -1122,7 +1307,7 @@ type TopicState struct {
 
 func (x *TopicState) Reset() {
 	*x = TopicState{}
-	mi := &file_topic_proto_msgTypes[9]
+	mi := &file_topic_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1134,7 +1319,7 @@ func (x *TopicState) String() string {
 func (*TopicState) ProtoMessage() {}
 
 func (x *TopicState) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[9]
+	mi := &file_topic_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1147,7 +1332,7 @@ func (x *TopicState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicState.ProtoReflect.Descriptor instead.
 func (*TopicState) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{9}
+	return file_topic_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TopicState) GetSettings() *TopicSettings {
@@ -1189,7 +1374,7 @@ type TopicSet struct {
 
 func (x *TopicSet) Reset() {
 	*x = TopicSet{}
-	mi := &file_topic_proto_msgTypes[10]
+	mi := &file_topic_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1201,7 +1386,7 @@ func (x *TopicSet) String() string {
 func (*TopicSet) ProtoMessage() {}
 
 func (x *TopicSet) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[10]
+	mi := &file_topic_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1214,7 +1399,7 @@ func (x *TopicSet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSet.ProtoReflect.Descriptor instead.
 func (*TopicSet) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{10}
+	return file_topic_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *TopicSet) GetSettings() *TopicSettings {
@@ -1240,7 +1425,7 @@ type TopicDrop struct {
 
 func (x *TopicDrop) Reset() {
 	*x = TopicDrop{}
-	mi := &file_topic_proto_msgTypes[11]
+	mi := &file_topic_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1252,7 +1437,7 @@ func (x *TopicDrop) String() string {
 func (*TopicDrop) ProtoMessage() {}
 
 func (x *TopicDrop) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[11]
+	mi := &file_topic_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1265,7 +1450,7 @@ func (x *TopicDrop) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDrop.ProtoReflect.Descriptor instead.
 func (*TopicDrop) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{11}
+	return file_topic_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TopicDrop) GetOnlyIfEmpty() bool {
@@ -1287,7 +1472,7 @@ type TopicPutGroup struct {
 
 func (x *TopicPutGroup) Reset() {
 	*x = TopicPutGroup{}
-	mi := &file_topic_proto_msgTypes[12]
+	mi := &file_topic_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1299,7 +1484,7 @@ func (x *TopicPutGroup) String() string {
 func (*TopicPutGroup) ProtoMessage() {}
 
 func (x *TopicPutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[12]
+	mi := &file_topic_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1312,7 +1497,7 @@ func (x *TopicPutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicPutGroup.ProtoReflect.Descriptor instead.
 func (*TopicPutGroup) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{12}
+	return file_topic_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TopicPutGroup) GetName() string {
@@ -1359,7 +1544,7 @@ type TopicGroupSettings struct {
 
 func (x *TopicGroupSettings) Reset() {
 	*x = TopicGroupSettings{}
-	mi := &file_topic_proto_msgTypes[13]
+	mi := &file_topic_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1371,7 +1556,7 @@ func (x *TopicGroupSettings) String() string {
 func (*TopicGroupSettings) ProtoMessage() {}
 
 func (x *TopicGroupSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[13]
+	mi := &file_topic_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1384,7 +1569,7 @@ func (x *TopicGroupSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGroupSettings.ProtoReflect.Descriptor instead.
 func (*TopicGroupSettings) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{13}
+	return file_topic_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TopicGroupSettings) GetVisibilityMs() uint64 {
@@ -1482,7 +1667,7 @@ type TopicSeek struct {
 
 func (x *TopicSeek) Reset() {
 	*x = TopicSeek{}
-	mi := &file_topic_proto_msgTypes[14]
+	mi := &file_topic_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1494,7 +1679,7 @@ func (x *TopicSeek) String() string {
 func (*TopicSeek) ProtoMessage() {}
 
 func (x *TopicSeek) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[14]
+	mi := &file_topic_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1507,7 +1692,7 @@ func (x *TopicSeek) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSeek.ProtoReflect.Descriptor instead.
 func (*TopicSeek) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{14}
+	return file_topic_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TopicSeek) GetName() string {
@@ -1542,7 +1727,7 @@ type TopicGroup struct {
 
 func (x *TopicGroup) Reset() {
 	*x = TopicGroup{}
-	mi := &file_topic_proto_msgTypes[15]
+	mi := &file_topic_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1554,7 +1739,7 @@ func (x *TopicGroup) String() string {
 func (*TopicGroup) ProtoMessage() {}
 
 func (x *TopicGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[15]
+	mi := &file_topic_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1567,7 +1752,7 @@ func (x *TopicGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGroup.ProtoReflect.Descriptor instead.
 func (*TopicGroup) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{15}
+	return file_topic_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *TopicGroup) GetId() uint64 {
@@ -1631,7 +1816,7 @@ type TopicSaveMembers struct {
 
 func (x *TopicSaveMembers) Reset() {
 	*x = TopicSaveMembers{}
-	mi := &file_topic_proto_msgTypes[16]
+	mi := &file_topic_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1643,7 +1828,7 @@ func (x *TopicSaveMembers) String() string {
 func (*TopicSaveMembers) ProtoMessage() {}
 
 func (x *TopicSaveMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[16]
+	mi := &file_topic_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1656,7 +1841,7 @@ func (x *TopicSaveMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSaveMembers.ProtoReflect.Descriptor instead.
 func (*TopicSaveMembers) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{16}
+	return file_topic_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *TopicSaveMembers) GetEpoch() uint64 {
@@ -1709,7 +1894,7 @@ type KafkaMember struct {
 
 func (x *KafkaMember) Reset() {
 	*x = KafkaMember{}
-	mi := &file_topic_proto_msgTypes[17]
+	mi := &file_topic_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1721,7 +1906,7 @@ func (x *KafkaMember) String() string {
 func (*KafkaMember) ProtoMessage() {}
 
 func (x *KafkaMember) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[17]
+	mi := &file_topic_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1734,7 +1919,7 @@ func (x *KafkaMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KafkaMember.ProtoReflect.Descriptor instead.
 func (*KafkaMember) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{17}
+	return file_topic_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *KafkaMember) GetId() []byte {
@@ -1880,7 +2065,7 @@ type KafkaProtocol struct {
 
 func (x *KafkaProtocol) Reset() {
 	*x = KafkaProtocol{}
-	mi := &file_topic_proto_msgTypes[18]
+	mi := &file_topic_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1892,7 +2077,7 @@ func (x *KafkaProtocol) String() string {
 func (*KafkaProtocol) ProtoMessage() {}
 
 func (x *KafkaProtocol) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[18]
+	mi := &file_topic_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1905,7 +2090,7 @@ func (x *KafkaProtocol) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KafkaProtocol.ProtoReflect.Descriptor instead.
 func (*KafkaProtocol) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{18}
+	return file_topic_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *KafkaProtocol) GetName() []byte {
@@ -1933,7 +2118,7 @@ type TopicStamp struct {
 
 func (x *TopicStamp) Reset() {
 	*x = TopicStamp{}
-	mi := &file_topic_proto_msgTypes[19]
+	mi := &file_topic_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1945,7 +2130,7 @@ func (x *TopicStamp) String() string {
 func (*TopicStamp) ProtoMessage() {}
 
 func (x *TopicStamp) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[19]
+	mi := &file_topic_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1958,7 +2143,7 @@ func (x *TopicStamp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicStamp.ProtoReflect.Descriptor instead.
 func (*TopicStamp) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{19}
+	return file_topic_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TopicStamp) GetEpoch() uint64 {
@@ -1992,7 +2177,7 @@ type TopicCommit struct {
 
 func (x *TopicCommit) Reset() {
 	*x = TopicCommit{}
-	mi := &file_topic_proto_msgTypes[20]
+	mi := &file_topic_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2004,7 +2189,7 @@ func (x *TopicCommit) String() string {
 func (*TopicCommit) ProtoMessage() {}
 
 func (x *TopicCommit) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[20]
+	mi := &file_topic_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2017,7 +2202,7 @@ func (x *TopicCommit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicCommit.ProtoReflect.Descriptor instead.
 func (*TopicCommit) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{20}
+	return file_topic_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TopicCommit) GetName() string {
@@ -2082,7 +2267,7 @@ type TopicOffset struct {
 
 func (x *TopicOffset) Reset() {
 	*x = TopicOffset{}
-	mi := &file_topic_proto_msgTypes[21]
+	mi := &file_topic_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2094,7 +2279,7 @@ func (x *TopicOffset) String() string {
 func (*TopicOffset) ProtoMessage() {}
 
 func (x *TopicOffset) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[21]
+	mi := &file_topic_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2107,7 +2292,7 @@ func (x *TopicOffset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicOffset.ProtoReflect.Descriptor instead.
 func (*TopicOffset) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{21}
+	return file_topic_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *TopicOffset) GetPartition() uint32 {
@@ -2156,7 +2341,7 @@ type TopicProgress struct {
 
 func (x *TopicProgress) Reset() {
 	*x = TopicProgress{}
-	mi := &file_topic_proto_msgTypes[22]
+	mi := &file_topic_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2168,7 +2353,7 @@ func (x *TopicProgress) String() string {
 func (*TopicProgress) ProtoMessage() {}
 
 func (x *TopicProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[22]
+	mi := &file_topic_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2181,7 +2366,7 @@ func (x *TopicProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicProgress.ProtoReflect.Descriptor instead.
 func (*TopicProgress) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{22}
+	return file_topic_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TopicProgress) GetRound() uint64 {
@@ -2268,7 +2453,7 @@ type TopicCursor struct {
 
 func (x *TopicCursor) Reset() {
 	*x = TopicCursor{}
-	mi := &file_topic_proto_msgTypes[23]
+	mi := &file_topic_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2280,7 +2465,7 @@ func (x *TopicCursor) String() string {
 func (*TopicCursor) ProtoMessage() {}
 
 func (x *TopicCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[23]
+	mi := &file_topic_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2293,7 +2478,7 @@ func (x *TopicCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicCursor.ProtoReflect.Descriptor instead.
 func (*TopicCursor) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{23}
+	return file_topic_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *TopicCursor) GetPartition() uint32 {
@@ -2350,7 +2535,7 @@ type TopicBacklog struct {
 
 func (x *TopicBacklog) Reset() {
 	*x = TopicBacklog{}
-	mi := &file_topic_proto_msgTypes[24]
+	mi := &file_topic_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2362,7 +2547,7 @@ func (x *TopicBacklog) String() string {
 func (*TopicBacklog) ProtoMessage() {}
 
 func (x *TopicBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[24]
+	mi := &file_topic_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2375,7 +2560,7 @@ func (x *TopicBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicBacklog.ProtoReflect.Descriptor instead.
 func (*TopicBacklog) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{24}
+	return file_topic_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *TopicBacklog) GetKey() uint64 {
@@ -2413,7 +2598,7 @@ type TopicDeal struct {
 
 func (x *TopicDeal) Reset() {
 	*x = TopicDeal{}
-	mi := &file_topic_proto_msgTypes[25]
+	mi := &file_topic_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2425,7 +2610,7 @@ func (x *TopicDeal) String() string {
 func (*TopicDeal) ProtoMessage() {}
 
 func (x *TopicDeal) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[25]
+	mi := &file_topic_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2438,7 +2623,7 @@ func (x *TopicDeal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDeal.ProtoReflect.Descriptor instead.
 func (*TopicDeal) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{25}
+	return file_topic_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *TopicDeal) GetName() string {
@@ -2491,7 +2676,7 @@ type TopicTrim struct {
 
 func (x *TopicTrim) Reset() {
 	*x = TopicTrim{}
-	mi := &file_topic_proto_msgTypes[26]
+	mi := &file_topic_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2503,7 +2688,7 @@ func (x *TopicTrim) String() string {
 func (*TopicTrim) ProtoMessage() {}
 
 func (x *TopicTrim) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[26]
+	mi := &file_topic_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2516,7 +2701,7 @@ func (x *TopicTrim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicTrim.ProtoReflect.Descriptor instead.
 func (*TopicTrim) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{26}
+	return file_topic_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *TopicTrim) GetPartition() uint32 {
@@ -2569,7 +2754,7 @@ type TopicCompact struct {
 
 func (x *TopicCompact) Reset() {
 	*x = TopicCompact{}
-	mi := &file_topic_proto_msgTypes[27]
+	mi := &file_topic_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2581,7 +2766,7 @@ func (x *TopicCompact) String() string {
 func (*TopicCompact) ProtoMessage() {}
 
 func (x *TopicCompact) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[27]
+	mi := &file_topic_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2594,7 +2779,7 @@ func (x *TopicCompact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicCompact.ProtoReflect.Descriptor instead.
 func (*TopicCompact) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{27}
+	return file_topic_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *TopicCompact) GetPartition() uint32 {
@@ -2651,7 +2836,7 @@ type TopicRecord struct {
 
 func (x *TopicRecord) Reset() {
 	*x = TopicRecord{}
-	mi := &file_topic_proto_msgTypes[28]
+	mi := &file_topic_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2663,7 +2848,7 @@ func (x *TopicRecord) String() string {
 func (*TopicRecord) ProtoMessage() {}
 
 func (x *TopicRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[28]
+	mi := &file_topic_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2676,7 +2861,7 @@ func (x *TopicRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicRecord.ProtoReflect.Descriptor instead.
 func (*TopicRecord) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{28}
+	return file_topic_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *TopicRecord) GetOffset() uint64 {
@@ -2711,7 +2896,7 @@ type TopicDeliver struct {
 
 func (x *TopicDeliver) Reset() {
 	*x = TopicDeliver{}
-	mi := &file_topic_proto_msgTypes[29]
+	mi := &file_topic_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2723,7 +2908,7 @@ func (x *TopicDeliver) String() string {
 func (*TopicDeliver) ProtoMessage() {}
 
 func (x *TopicDeliver) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[29]
+	mi := &file_topic_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2736,7 +2921,7 @@ func (x *TopicDeliver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDeliver.ProtoReflect.Descriptor instead.
 func (*TopicDeliver) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{29}
+	return file_topic_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *TopicDeliver) GetFirst() *TopicTicket {
@@ -2768,7 +2953,7 @@ type TopicGarbage struct {
 
 func (x *TopicGarbage) Reset() {
 	*x = TopicGarbage{}
-	mi := &file_topic_proto_msgTypes[30]
+	mi := &file_topic_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2780,7 +2965,7 @@ func (x *TopicGarbage) String() string {
 func (*TopicGarbage) ProtoMessage() {}
 
 func (x *TopicGarbage) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[30]
+	mi := &file_topic_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2793,7 +2978,7 @@ func (x *TopicGarbage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGarbage.ProtoReflect.Descriptor instead.
 func (*TopicGarbage) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{30}
+	return file_topic_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *TopicGarbage) GetStart() []byte {
@@ -2842,7 +3027,7 @@ var File_topic_proto protoreflect.FileDescriptor
 
 const file_topic_proto_rawDesc = "" +
 	"\n" +
-	"\vtopic.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\x92\n" +
+	"\vtopic.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\xfd\n" +
 	"\n" +
 	"\fTopicCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x14\n" +
@@ -2873,12 +3058,22 @@ const file_topic_proto_rawDesc = "" +
 	"coordinate\x12D\n" +
 	"\fsave_members\x184 \x01(\v2\x1f.dc.command.v1.TopicSaveMembersH\x00R\vsaveMembers\x12#\n" +
 	"\fexpire_group\x185 \x01(\tH\x00R\vexpireGroup\x128\n" +
-	"\arelease\x18\xa0\x01 \x01(\v2\x1b.dc.command.v1.TopicReleaseH\x00R\arelease\x121\n" +
+	"\arelease\x18\xa0\x01 \x01(\v2\x1b.dc.command.v1.TopicReleaseH\x00R\arelease\x122\n" +
+	"\x05stage\x18\xa1\x01 \x01(\v2\x19.dc.command.v1.TopicStageH\x00R\x05stage\x125\n" +
+	"\x06staged\x18\xa2\x01 \x01(\v2\x1a.dc.command.v1.TopicStagedH\x00R\x06staged\x121\n" +
 	"\x06quotas\x18G \x03(\v2\x19.dc.command.v1.TopicQuotaR\x06quotas\x128\n" +
 	"\bsequence\x18( \x01(\v2\x1c.dc.command.v1.TopicSequenceR\bsequence\x12)\n" +
 	"\x10index_timestamps\x18) \x01(\bR\x0findexTimestamps\x12'\n" +
 	"\x0fpack_tombstones\x18* \x01(\bR\x0epackTombstonesB\x04\n" +
-	"\x02opJ\x04\b\x02\x10\r\"&\n" +
+	"\x02opJ\x04\b\x02\x10\r\"F\n" +
+	"\n" +
+	"TopicStage\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x14\n" +
+	"\x05index\x18\x02 \x01(\rR\x05index\x12\x12\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data\"5\n" +
+	"\vTopicStaged\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x16\n" +
+	"\x06pieces\x18\x02 \x01(\rR\x06pieces\"&\n" +
 	"\fTopicRelease\x12\x16\n" +
 	"\x06timers\x18\x01 \x03(\fR\x06timers\"i\n" +
 	"\rTopicSequence\x12\x1a\n" +
@@ -2891,18 +3086,21 @@ const file_topic_proto_rawDesc = "" +
 	"\x05topic\x18\x01 \x01(\x04R\x05topic\x12\x1f\n" +
 	"\vquota_bytes\x18\x02 \x01(\x04R\n" +
 	"quotaBytes\x12'\n" +
-	"\x0felsewhere_bytes\x18\x03 \x01(\x04R\x0eelsewhereBytes\"\xa0\x01\n" +
+	"\x0felsewhere_bytes\x18\x03 \x01(\x04R\x0eelsewhereBytes\"\xba\x01\n" +
 	"\vTopicResult\x12+\n" +
 	"\x11coordinator_epoch\x182 \x01(\x04R\x10coordinatorEpoch\x12\x18\n" +
 	"\aoffsets\x18\x01 \x03(\x12R\aoffsets\x124\n" +
 	"\atickets\x18\x02 \x03(\v2\x1a.dc.command.v1.TopicTicketR\atickets\x12\x14\n" +
-	"\x05draft\x18\x03 \x01(\x04R\x05draft\";\n" +
+	"\x05draft\x18\x03 \x01(\x04R\x05draft\x12\x18\n" +
+	"\atime_ms\x18\xa0\x01 \x01(\x04R\x06timeMs\";\n" +
 	"\vTopicTicket\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x16\n" +
-	"\x06number\x18\x02 \x01(\x04R\x06number\"i\n" +
+	"\x06number\x18\x02 \x01(\x04R\x06number\"\x9e\x01\n" +
 	"\fTopicPublish\x12)\n" +
 	"\x10settings_version\x18\x01 \x01(\x04R\x0fsettingsVersion\x12.\n" +
-	"\x05parts\x18\x02 \x03(\v2\x18.dc.command.v1.TopicPartR\x05parts\"\xa0\x02\n" +
+	"\x05parts\x18\x02 \x03(\v2\x18.dc.command.v1.TopicPartR\x05parts\x12\x15\n" +
+	"\x05large\x18\xa0\x01 \x01(\bR\x05large\x12\x1c\n" +
+	"\ttell_time\x18\xa1\x01 \x01(\bR\btellTime\"\xa0\x02\n" +
 	"\tTopicPart\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\x04R\x05topic\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\rR\tpartition\x12\x14\n" +
@@ -2915,7 +3113,7 @@ const file_topic_proto_rawDesc = "" +
 	"\x05epoch\x18\t \x01(\x04R\x05epoch\x12\x1a\n" +
 	"\bsequence\x18\n" +
 	" \x01(\x04R\bsequence\x12#\n" +
-	"\rcounted_bytes\x18F \x01(\x04R\fcountedBytes\"\xc1\x04\n" +
+	"\rcounted_bytes\x18F \x01(\x04R\fcountedBytes\"\x90\x05\n" +
 	"\rTopicSettings\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\x04R\x06groups\x12!\n" +
@@ -2936,7 +3134,10 @@ const file_topic_proto_rawDesc = "" +
 	"\ftombstone_ms\x182 \x01(\x04R\vtombstoneMs\x12*\n" +
 	"\x11compact_within_ms\x183 \x01(\x04R\x0fcompactWithinMs\x12&\n" +
 	"\x0fmax_batch_bytes\x184 \x01(\x04R\rmaxBatchBytes\x12#\n" +
-	"\rkafka_configs\x185 \x01(\tR\fkafkaConfigs\"\xb3\x01\n" +
+	"\rkafka_configs\x185 \x01(\tR\fkafkaConfigs\x12+\n" +
+	"\x11max_message_bytes\x18\xa0\x01 \x01(\x04R\x0fmaxMessageBytes\x12 \n" +
+	"\vappend_time\x18\xa1\x01 \x01(\bR\n" +
+	"appendTime\"\xb3\x01\n" +
 	"\n" +
 	"TopicState\x128\n" +
 	"\bsettings\x18\x01 \x01(\v2\x1c.dc.command.v1.TopicSettingsR\bsettings\x12\x1d\n" +
@@ -3126,93 +3327,94 @@ func file_topic_proto_rawDescGZIP() []byte {
 	return file_topic_proto_rawDescData
 }
 
-var (
-	file_topic_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
-	file_topic_proto_goTypes  = []any{
-		(*TopicCommand)(nil),       // 0: dc.command.v1.TopicCommand
-		(*TopicRelease)(nil),       // 1: dc.command.v1.TopicRelease
-		(*TopicSequence)(nil),      // 2: dc.command.v1.TopicSequence
-		(*TopicQuota)(nil),         // 3: dc.command.v1.TopicQuota
-		(*TopicResult)(nil),        // 4: dc.command.v1.TopicResult
-		(*TopicTicket)(nil),        // 5: dc.command.v1.TopicTicket
-		(*TopicPublish)(nil),       // 6: dc.command.v1.TopicPublish
-		(*TopicPart)(nil),          // 7: dc.command.v1.TopicPart
-		(*TopicSettings)(nil),      // 8: dc.command.v1.TopicSettings
-		(*TopicState)(nil),         // 9: dc.command.v1.TopicState
-		(*TopicSet)(nil),           // 10: dc.command.v1.TopicSet
-		(*TopicDrop)(nil),          // 11: dc.command.v1.TopicDrop
-		(*TopicPutGroup)(nil),      // 12: dc.command.v1.TopicPutGroup
-		(*TopicGroupSettings)(nil), // 13: dc.command.v1.TopicGroupSettings
-		(*TopicSeek)(nil),          // 14: dc.command.v1.TopicSeek
-		(*TopicGroup)(nil),         // 15: dc.command.v1.TopicGroup
-		(*TopicSaveMembers)(nil),   // 16: dc.command.v1.TopicSaveMembers
-		(*KafkaMember)(nil),        // 17: dc.command.v1.KafkaMember
-		(*KafkaProtocol)(nil),      // 18: dc.command.v1.KafkaProtocol
-		(*TopicStamp)(nil),         // 19: dc.command.v1.TopicStamp
-		(*TopicCommit)(nil),        // 20: dc.command.v1.TopicCommit
-		(*TopicOffset)(nil),        // 21: dc.command.v1.TopicOffset
-		(*TopicProgress)(nil),      // 22: dc.command.v1.TopicProgress
-		(*TopicCursor)(nil),        // 23: dc.command.v1.TopicCursor
-		(*TopicBacklog)(nil),       // 24: dc.command.v1.TopicBacklog
-		(*TopicDeal)(nil),          // 25: dc.command.v1.TopicDeal
-		(*TopicTrim)(nil),          // 26: dc.command.v1.TopicTrim
-		(*TopicCompact)(nil),       // 27: dc.command.v1.TopicCompact
-		(*TopicRecord)(nil),        // 28: dc.command.v1.TopicRecord
-		(*TopicDeliver)(nil),       // 29: dc.command.v1.TopicDeliver
-		(*TopicGarbage)(nil),       // 30: dc.command.v1.TopicGarbage
-		(*EndTrash)(nil),           // 31: dc.command.v1.EndTrash
-		(*SetSafeguards)(nil),      // 32: dc.command.v1.SetSafeguards
-		(*Safeguards)(nil),         // 33: dc.command.v1.Safeguards
-	}
-)
-
+var file_topic_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
+var file_topic_proto_goTypes = []any{
+	(*TopicCommand)(nil),       // 0: dc.command.v1.TopicCommand
+	(*TopicStage)(nil),         // 1: dc.command.v1.TopicStage
+	(*TopicStaged)(nil),        // 2: dc.command.v1.TopicStaged
+	(*TopicRelease)(nil),       // 3: dc.command.v1.TopicRelease
+	(*TopicSequence)(nil),      // 4: dc.command.v1.TopicSequence
+	(*TopicQuota)(nil),         // 5: dc.command.v1.TopicQuota
+	(*TopicResult)(nil),        // 6: dc.command.v1.TopicResult
+	(*TopicTicket)(nil),        // 7: dc.command.v1.TopicTicket
+	(*TopicPublish)(nil),       // 8: dc.command.v1.TopicPublish
+	(*TopicPart)(nil),          // 9: dc.command.v1.TopicPart
+	(*TopicSettings)(nil),      // 10: dc.command.v1.TopicSettings
+	(*TopicState)(nil),         // 11: dc.command.v1.TopicState
+	(*TopicSet)(nil),           // 12: dc.command.v1.TopicSet
+	(*TopicDrop)(nil),          // 13: dc.command.v1.TopicDrop
+	(*TopicPutGroup)(nil),      // 14: dc.command.v1.TopicPutGroup
+	(*TopicGroupSettings)(nil), // 15: dc.command.v1.TopicGroupSettings
+	(*TopicSeek)(nil),          // 16: dc.command.v1.TopicSeek
+	(*TopicGroup)(nil),         // 17: dc.command.v1.TopicGroup
+	(*TopicSaveMembers)(nil),   // 18: dc.command.v1.TopicSaveMembers
+	(*KafkaMember)(nil),        // 19: dc.command.v1.KafkaMember
+	(*KafkaProtocol)(nil),      // 20: dc.command.v1.KafkaProtocol
+	(*TopicStamp)(nil),         // 21: dc.command.v1.TopicStamp
+	(*TopicCommit)(nil),        // 22: dc.command.v1.TopicCommit
+	(*TopicOffset)(nil),        // 23: dc.command.v1.TopicOffset
+	(*TopicProgress)(nil),      // 24: dc.command.v1.TopicProgress
+	(*TopicCursor)(nil),        // 25: dc.command.v1.TopicCursor
+	(*TopicBacklog)(nil),       // 26: dc.command.v1.TopicBacklog
+	(*TopicDeal)(nil),          // 27: dc.command.v1.TopicDeal
+	(*TopicTrim)(nil),          // 28: dc.command.v1.TopicTrim
+	(*TopicCompact)(nil),       // 29: dc.command.v1.TopicCompact
+	(*TopicRecord)(nil),        // 30: dc.command.v1.TopicRecord
+	(*TopicDeliver)(nil),       // 31: dc.command.v1.TopicDeliver
+	(*TopicGarbage)(nil),       // 32: dc.command.v1.TopicGarbage
+	(*EndTrash)(nil),           // 33: dc.command.v1.EndTrash
+	(*SetSafeguards)(nil),      // 34: dc.command.v1.SetSafeguards
+	(*Safeguards)(nil),         // 35: dc.command.v1.Safeguards
+}
 var file_topic_proto_depIdxs = []int32{
-	6,  // 0: dc.command.v1.TopicCommand.publish:type_name -> dc.command.v1.TopicPublish
-	10, // 1: dc.command.v1.TopicCommand.set:type_name -> dc.command.v1.TopicSet
-	11, // 2: dc.command.v1.TopicCommand.drop:type_name -> dc.command.v1.TopicDrop
-	12, // 3: dc.command.v1.TopicCommand.put_group:type_name -> dc.command.v1.TopicPutGroup
-	14, // 4: dc.command.v1.TopicCommand.seek:type_name -> dc.command.v1.TopicSeek
-	25, // 5: dc.command.v1.TopicCommand.deal:type_name -> dc.command.v1.TopicDeal
-	26, // 6: dc.command.v1.TopicCommand.trim:type_name -> dc.command.v1.TopicTrim
-	27, // 7: dc.command.v1.TopicCommand.compact:type_name -> dc.command.v1.TopicCompact
-	29, // 8: dc.command.v1.TopicCommand.deliver:type_name -> dc.command.v1.TopicDeliver
-	5,  // 9: dc.command.v1.TopicCommand.delivered:type_name -> dc.command.v1.TopicTicket
-	31, // 10: dc.command.v1.TopicCommand.end_trash:type_name -> dc.command.v1.EndTrash
-	32, // 11: dc.command.v1.TopicCommand.safeguards:type_name -> dc.command.v1.SetSafeguards
-	20, // 12: dc.command.v1.TopicCommand.commit:type_name -> dc.command.v1.TopicCommit
-	16, // 13: dc.command.v1.TopicCommand.save_members:type_name -> dc.command.v1.TopicSaveMembers
-	1,  // 14: dc.command.v1.TopicCommand.release:type_name -> dc.command.v1.TopicRelease
-	3,  // 15: dc.command.v1.TopicCommand.quotas:type_name -> dc.command.v1.TopicQuota
-	2,  // 16: dc.command.v1.TopicCommand.sequence:type_name -> dc.command.v1.TopicSequence
-	5,  // 17: dc.command.v1.TopicResult.tickets:type_name -> dc.command.v1.TopicTicket
-	7,  // 18: dc.command.v1.TopicPublish.parts:type_name -> dc.command.v1.TopicPart
-	33, // 19: dc.command.v1.TopicSettings.safeguards:type_name -> dc.command.v1.Safeguards
-	8,  // 20: dc.command.v1.TopicState.settings:type_name -> dc.command.v1.TopicSettings
-	8,  // 21: dc.command.v1.TopicSet.settings:type_name -> dc.command.v1.TopicSettings
-	12, // 22: dc.command.v1.TopicSet.consumer_groups:type_name -> dc.command.v1.TopicPutGroup
-	13, // 23: dc.command.v1.TopicPutGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
-	23, // 24: dc.command.v1.TopicSeek.cursors:type_name -> dc.command.v1.TopicCursor
-	13, // 25: dc.command.v1.TopicGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
-	22, // 26: dc.command.v1.TopicGroup.progress:type_name -> dc.command.v1.TopicProgress
-	19, // 27: dc.command.v1.TopicGroup.fence:type_name -> dc.command.v1.TopicStamp
-	21, // 28: dc.command.v1.TopicGroup.starts:type_name -> dc.command.v1.TopicOffset
-	17, // 29: dc.command.v1.TopicSaveMembers.put:type_name -> dc.command.v1.KafkaMember
-	18, // 30: dc.command.v1.KafkaMember.protocols:type_name -> dc.command.v1.KafkaProtocol
-	19, // 31: dc.command.v1.TopicCommit.stamp:type_name -> dc.command.v1.TopicStamp
-	21, // 32: dc.command.v1.TopicCommit.offsets:type_name -> dc.command.v1.TopicOffset
-	21, // 33: dc.command.v1.TopicCommit.starts:type_name -> dc.command.v1.TopicOffset
-	19, // 34: dc.command.v1.TopicOffset.stamp:type_name -> dc.command.v1.TopicStamp
-	23, // 35: dc.command.v1.TopicProgress.cursors:type_name -> dc.command.v1.TopicCursor
-	24, // 36: dc.command.v1.TopicCursor.backlogs:type_name -> dc.command.v1.TopicBacklog
-	22, // 37: dc.command.v1.TopicDeal.progress:type_name -> dc.command.v1.TopicProgress
-	7,  // 38: dc.command.v1.TopicDeal.dead_letters:type_name -> dc.command.v1.TopicPart
-	28, // 39: dc.command.v1.TopicCompact.records:type_name -> dc.command.v1.TopicRecord
-	5,  // 40: dc.command.v1.TopicDeliver.first:type_name -> dc.command.v1.TopicTicket
-	41, // [41:41] is the sub-list for method output_type
-	41, // [41:41] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	8,  // 0: dc.command.v1.TopicCommand.publish:type_name -> dc.command.v1.TopicPublish
+	12, // 1: dc.command.v1.TopicCommand.set:type_name -> dc.command.v1.TopicSet
+	13, // 2: dc.command.v1.TopicCommand.drop:type_name -> dc.command.v1.TopicDrop
+	14, // 3: dc.command.v1.TopicCommand.put_group:type_name -> dc.command.v1.TopicPutGroup
+	16, // 4: dc.command.v1.TopicCommand.seek:type_name -> dc.command.v1.TopicSeek
+	27, // 5: dc.command.v1.TopicCommand.deal:type_name -> dc.command.v1.TopicDeal
+	28, // 6: dc.command.v1.TopicCommand.trim:type_name -> dc.command.v1.TopicTrim
+	29, // 7: dc.command.v1.TopicCommand.compact:type_name -> dc.command.v1.TopicCompact
+	31, // 8: dc.command.v1.TopicCommand.deliver:type_name -> dc.command.v1.TopicDeliver
+	7,  // 9: dc.command.v1.TopicCommand.delivered:type_name -> dc.command.v1.TopicTicket
+	33, // 10: dc.command.v1.TopicCommand.end_trash:type_name -> dc.command.v1.EndTrash
+	34, // 11: dc.command.v1.TopicCommand.safeguards:type_name -> dc.command.v1.SetSafeguards
+	22, // 12: dc.command.v1.TopicCommand.commit:type_name -> dc.command.v1.TopicCommit
+	18, // 13: dc.command.v1.TopicCommand.save_members:type_name -> dc.command.v1.TopicSaveMembers
+	3,  // 14: dc.command.v1.TopicCommand.release:type_name -> dc.command.v1.TopicRelease
+	1,  // 15: dc.command.v1.TopicCommand.stage:type_name -> dc.command.v1.TopicStage
+	2,  // 16: dc.command.v1.TopicCommand.staged:type_name -> dc.command.v1.TopicStaged
+	5,  // 17: dc.command.v1.TopicCommand.quotas:type_name -> dc.command.v1.TopicQuota
+	4,  // 18: dc.command.v1.TopicCommand.sequence:type_name -> dc.command.v1.TopicSequence
+	7,  // 19: dc.command.v1.TopicResult.tickets:type_name -> dc.command.v1.TopicTicket
+	9,  // 20: dc.command.v1.TopicPublish.parts:type_name -> dc.command.v1.TopicPart
+	35, // 21: dc.command.v1.TopicSettings.safeguards:type_name -> dc.command.v1.Safeguards
+	10, // 22: dc.command.v1.TopicState.settings:type_name -> dc.command.v1.TopicSettings
+	10, // 23: dc.command.v1.TopicSet.settings:type_name -> dc.command.v1.TopicSettings
+	14, // 24: dc.command.v1.TopicSet.consumer_groups:type_name -> dc.command.v1.TopicPutGroup
+	15, // 25: dc.command.v1.TopicPutGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
+	25, // 26: dc.command.v1.TopicSeek.cursors:type_name -> dc.command.v1.TopicCursor
+	15, // 27: dc.command.v1.TopicGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
+	24, // 28: dc.command.v1.TopicGroup.progress:type_name -> dc.command.v1.TopicProgress
+	21, // 29: dc.command.v1.TopicGroup.fence:type_name -> dc.command.v1.TopicStamp
+	23, // 30: dc.command.v1.TopicGroup.starts:type_name -> dc.command.v1.TopicOffset
+	19, // 31: dc.command.v1.TopicSaveMembers.put:type_name -> dc.command.v1.KafkaMember
+	20, // 32: dc.command.v1.KafkaMember.protocols:type_name -> dc.command.v1.KafkaProtocol
+	21, // 33: dc.command.v1.TopicCommit.stamp:type_name -> dc.command.v1.TopicStamp
+	23, // 34: dc.command.v1.TopicCommit.offsets:type_name -> dc.command.v1.TopicOffset
+	23, // 35: dc.command.v1.TopicCommit.starts:type_name -> dc.command.v1.TopicOffset
+	21, // 36: dc.command.v1.TopicOffset.stamp:type_name -> dc.command.v1.TopicStamp
+	25, // 37: dc.command.v1.TopicProgress.cursors:type_name -> dc.command.v1.TopicCursor
+	26, // 38: dc.command.v1.TopicCursor.backlogs:type_name -> dc.command.v1.TopicBacklog
+	24, // 39: dc.command.v1.TopicDeal.progress:type_name -> dc.command.v1.TopicProgress
+	9,  // 40: dc.command.v1.TopicDeal.dead_letters:type_name -> dc.command.v1.TopicPart
+	30, // 41: dc.command.v1.TopicCompact.records:type_name -> dc.command.v1.TopicRecord
+	7,  // 42: dc.command.v1.TopicDeliver.first:type_name -> dc.command.v1.TopicTicket
+	43, // [43:43] is the sub-list for method output_type
+	43, // [43:43] is the sub-list for method input_type
+	43, // [43:43] is the sub-list for extension type_name
+	43, // [43:43] is the sub-list for extension extendee
+	0,  // [0:43] is the sub-list for field type_name
 }
 
 func init() { file_topic_proto_init() }
@@ -3243,15 +3445,17 @@ func file_topic_proto_init() {
 		(*TopicCommand_SaveMembers)(nil),
 		(*TopicCommand_ExpireGroup)(nil),
 		(*TopicCommand_Release)(nil),
+		(*TopicCommand_Stage)(nil),
+		(*TopicCommand_Staged)(nil),
 	}
-	file_topic_proto_msgTypes[13].OneofWrappers = []any{}
+	file_topic_proto_msgTypes[15].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_topic_proto_rawDesc), len(file_topic_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   31,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

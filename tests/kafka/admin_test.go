@@ -59,8 +59,8 @@ func TestAdministration(t *testing.T) {
 			{".dc", 1, nil, kerr.InvalidTopicException},
 			{"bad", 257, nil, kerr.InvalidPartitions},
 			{"bad", 1, []string{"remote.storage.enable", "true"}, kerr.InvalidConfig},
-			{"bad", 1, []string{"message.timestamp.type", "LogAppendTime"}, kerr.InvalidConfig},
-			{"bad", 1, []string{"max.message.bytes", "10000000"}, kerr.InvalidConfig},
+			{"bad", 1, []string{"message.timestamp.type", "AnyTime"}, kerr.InvalidConfig},
+			{"bad", 1, []string{"max.message.bytes", "-5"}, kerr.InvalidConfig},
 			{"bad", 1, []string{"retention.ms", "soon"}, kerr.InvalidConfig},
 		} {
 			if got := createTopic(t, cl, tt.name, tt.partitions, tt.configs...); !errors.Is(got, tt.want) {

@@ -1,8 +1,11 @@
 package model
 
 import (
+	"bytes"
+	"encoding/base64"
 	"encoding/json"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -19,6 +22,7 @@ const (
 	groupDir        = queueDir + "/groups/g"
 	queueProducers  = 2
 	queueVisibility = 2 * time.Second
+	largeEvery      = 20 * linear.RequestItems // of the first producer's messages
 )
 
 // A queue is a topic with one consumer group. It must lose, duplicate and reorder nothing; see [linear.QueueHistory].
@@ -39,6 +43,7 @@ func startQueue(w *world) workload {
 	} else {
 		w.prepare(queueDir, "segment-bytes 64K")
 	}
+	w.prepare(queueDir, "max-message-bytes 4M", "timestamps append")
 	w.prepare(groupDir)
 	w.await("queue", func() error {
 		return writeFile(w.mount(1)+groupDir+"/ctl", 0, fmt.Sprintln("visibility", queueVisibility))
@@ -60,12 +65,20 @@ func startQueue(w *world) workload {
 	return workload{check: q.check, checkRestored: q.checkRestored}
 }
 
-// messageOf is long enough for segments to roll.
-func messageOf(i linear.Item) string { return fmt.Sprintf("%d %-220d", i.Producer, i.Sequence) }
+// messageOf is long enough for segments to roll. Now and then it is too long for one command, and does not compress.
+func messageOf(i linear.Item) string {
+	text := fmt.Sprintf("%d %-220d", i.Producer, i.Sequence)
+	if i.Producer != 0 || i.Sequence%largeEvery != linear.RequestItems {
+		return text
+	}
+	noise := make([]byte, 1700<<10)
+	_, _ = rand.NewChaCha8([32]byte{byte(i.Sequence)}).Read(noise) // it never fails
+	return text + base64.StdEncoding.EncodeToString(noise)
+}
 
 func parseMessage(text string) (i linear.Item, err error) {
 	if _, err := fmt.Sscan(text, &i.Producer, &i.Sequence); err != nil || text != messageOf(i) {
-		return i, fmt.Errorf("nobody has published %q", text)
+		return i, fmt.Errorf("nobody has published %.300q", text)
 	}
 	return i, nil
 }
@@ -117,11 +130,18 @@ func (q *queue) consume(node int, verb string) error {
 	} else if err != nil {
 		return err
 	}
+	for text = text[:n]; n > 0 && !bytes.HasSuffix(text, []byte("\n")); { // the node has the rest
+		more := make([]byte, 1<<20)
+		if n, err = unix.Read(fd, more); err != nil {
+			return err
+		}
+		text = append(text, more[:n]...)
+	}
 	var m struct {
 		ID, Value  string
 		Deliveries int
 	}
-	if err := json.Unmarshal(text[:n], &m); err != nil {
+	if err := json.Unmarshal(text, &m); err != nil {
 		return err
 	}
 	if d.Item, err = parseMessage(m.Value); err != nil {

@@ -45,6 +45,11 @@ func (m *Message) UsesLogTime() bool {
 	return m.TimestampMs == 0 && m.Flags&(ZeroTimestamp|NoTimestamp) == 0
 }
 
+// Stamp makes the time of the append the message's timestamp, whatever the publisher has said.
+func (m *Message) Stamp() {
+	m.TimestampMs, m.Flags, m.Stamped = 0, m.Flags&^(ZeroTimestamp|NoTimestamp), true
+}
+
 // NeedsList tells whether a name is repeated, or a value is null or not UTF-8.
 func NeedsList(headers []Header) bool {
 	names := make([]string, 0, 16)

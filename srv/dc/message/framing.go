@@ -75,13 +75,27 @@ func (f Framing) Size(m *Message) int {
 // Cut gives the content of the frame that data begins with, and the bytes that the frame takes: 0 if it is not complete. dc.TooLarge as soon as it is
 // known to be.
 func (f Framing) Cut(data []byte) (content []byte, size int, err error) {
+	return f.CutUpTo(data, dc.MaxValueBytes)
+}
+
+// MaxContentBytes bounds the content of a frame in a topic that takes values of up to limitBytes.
+func (f Framing) MaxContentBytes(limitBytes int) int {
+	if f == JSON {
+		return MaxJSONBytes / dc.MaxValueBytes * limitBytes
+	}
+	return limitBytes
+}
+
+// CutUpTo is [Framing.Cut] for a topic that takes values of up to limitBytes.
+func (f Framing) CutUpTo(data []byte, limitBytes int) (content []byte, size int, err error) {
 	if f == Length {
 		if len(data) < lengthBytes {
 			return nil, 0, nil
 		}
 		n := binary.BigEndian.Uint32(data)
-		if n > dc.MaxValueBytes {
-			return nil, 0, dc.Errorf(dc.TooLarge, "", "", "%w; the topic's framing is length: four bytes, big endian, come before each message", tooLarge(int(n)))
+		if n > uint32(limitBytes) {
+			return nil, 0, dc.Errorf(dc.TooLarge, "", "", "%w; the topic's framing is length: four bytes, big endian, come before each message",
+				tooLarge(int(n), limitBytes))
 		}
 		if size = lengthBytes + int(n); size > len(data) {
 			return nil, 0, nil
@@ -90,8 +104,8 @@ func (f Framing) Cut(data []byte) (content []byte, size int, err error) {
 	}
 	content, _, complete := bytes.Cut(data, []byte{'\n'})
 	switch {
-	case len(content) > MaxJSONBytes || f == Line && len(content) > dc.MaxValueBytes:
-		return nil, 0, tooLarge(len(content))
+	case len(content) > f.MaxContentBytes(limitBytes):
+		return nil, 0, tooLarge(len(content), limitBytes)
 	case !complete:
 		return nil, 0, nil
 	}

@@ -18,6 +18,7 @@ type Message struct {
 	Priority    uint8 // up to dc.MaxTopicPriority; higher is delivered first
 	TimestampMs int64 // the publisher's own, Unix milliseconds; 0: none
 	Flags       Flags
+	Stamped     bool // its topic has given its timestamp; see [Message.Stamp]
 
 	// Given by the log.
 	Partition uint32
@@ -31,21 +32,21 @@ type Header struct {
 	Null        bool // it has no value, not even an empty one; needs the flag HeaderList
 }
 
-// maxUnrestrictedBytes is as much as the three parts of any other message can have together.
-const maxUnrestrictedBytes = dc.MaxKeyBytes + dc.MaxTopicHeaderBytes + dc.MaxValueBytes
-
 // Check refuses a message that is beyond a limit (dc.TooLarge) or cannot stand in a file of framing f (dc.Invalid).
-func (m *Message) Check(f Framing) error {
+func (m *Message) Check(f Framing) error { return m.CheckUpTo(f, dc.MaxValueBytes) }
+
+// CheckUpTo is [Message.Check] for a topic that takes values of up to limitBytes.
+func (m *Message) CheckUpTo(f Framing, limitBytes int) error {
 	headerBytes := 0
 	for _, h := range m.Headers {
 		headerBytes += len(h.Name) + len(h.Value) + 2
 	}
 	size := len(m.Key) + headerBytes + len(m.Value)
 	switch {
-	case m.Flags&Unrestricted != 0 && size > maxUnrestrictedBytes:
-		return tooLarge(size)
-	case len(m.Value) > dc.MaxValueBytes:
-		return tooLarge(len(m.Value))
+	case m.Flags&Unrestricted != 0 && size > dc.MaxKeyBytes+dc.MaxTopicHeaderBytes+limitBytes:
+		return tooLarge(size, limitBytes)
+	case len(m.Value) > limitBytes:
+		return tooLarge(len(m.Value), limitBytes)
 	case m.Flags&Unrestricted != 0 && m.Priority == 0:
 		return nil
 	case len(m.Key) > dc.MaxKeyBytes:
@@ -60,8 +61,18 @@ func (m *Message) Check(f Framing) error {
 	return nil
 }
 
-func tooLarge(n int) error {
-	return dc.Errorf(dc.TooLarge, "", "", "message of at least %d bytes exceeds the limit of %d (MaxValueBytes)", n, dc.MaxValueBytes)
+func tooLarge(n, limitBytes int) error {
+	const exceeds = "message of at least %d bytes exceeds the limit of %d"
+	const raise = "; the topic's max-message-bytes (max.message.bytes in Kafka) can be raised to %d MiB"
+	switch limitBytes {
+	case dc.MaxTopicMessageBytes:
+		return dc.Errorf(dc.TooLarge, "", "", exceeds+" (MaxTopicMessageBytes), whatever the topic's "+
+			"max-message-bytes; put the data in /dc/data and publish its path", n, limitBytes)
+	case dc.MaxValueBytes:
+		return dc.Errorf(dc.TooLarge, "", "", exceeds+" (MaxValueBytes)"+raise,
+			n, limitBytes, dc.MaxTopicMessageBytes/dc.MiB)
+	}
+	return dc.Errorf(dc.TooLarge, "", "", exceeds+raise, n, limitBytes, dc.MaxTopicMessageBytes/dc.MiB)
 }
 
 // Field gives the string or number at a path such as .user.id of a JSON value, as a key. dc.Invalid if there is none.

@@ -35,6 +35,7 @@ func (c *conn) create(ctx context.Context, name string, wanted client.TopicSetti
 	err = c.cfg.Topics.Set(ctx, d, func(s *client.TopicSettings) error {
 		s.Partitions, s.Framing, s.Compact = max(s.Partitions, wanted.Partitions), message.Length, wanted.Compact
 		s.Retention, s.RetentionBytes, s.Kafka = wanted.Retention, wanted.RetentionBytes, wanted.Kafka
+		s.MaxMessageBytes, s.AppendTime = wanted.MaxMessageBytes, wanted.AppendTime
 		s.SegmentBytes = cmp.Or(wanted.SegmentBytes, s.SegmentBytes)
 		return nil
 	})

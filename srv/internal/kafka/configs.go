@@ -33,11 +33,13 @@ const (
 	maxMessageBytes = dc.MaxValueBytes + 12 // Kafka's default
 	maxConfigBytes  = 256                   // of a value
 	unbounded       = "9223372036854775807"
+
+	createTime, logAppendTime = "CreateTime", "LogAppendTime"
 )
 
 // fixed are the configs that can have only one value here.
 var fixed = configs{
-	"message.timestamp.type": "CreateTime", "remote.storage.enable": "false",
+	"remote.storage.enable":               "false",
 	"message.timestamp.difference.max.ms": unbounded,
 	"message.timestamp.before.max.ms":     unbounded,
 	"message.timestamp.after.max.ms":      unbounded,
@@ -93,8 +95,13 @@ func applyConfig(s *client.TopicSettings, name, value string) error {
 	case name == "min.insync.replicas":
 		valid, wanted = valid && n <= 2, "1 or 2"
 	case name == "max.message.bytes":
-		valid, wanted = valid && n <= maxMessageBytes, "a number up to "+number(maxMessageBytes)
 		s.Kafka.MaxBatchBytes = uint64(max(n, 1))
+		if n > maxMessageBytes {
+			s.MaxMessageBytes = uint64(min(n, dc.MaxTopicMessageBytes))
+		}
+	case name == "message.timestamp.type":
+		s.AppendTime = strings.EqualFold(value, logAppendTime)
+		valid, wanted = s.AppendTime || strings.EqualFold(value, createTime), createTime+" or "+logAppendTime
 	case name == "retention.ms":
 		s.Retention = max(millis, time.Millisecond)
 	case name == "retention.bytes":
@@ -124,11 +131,16 @@ func number(n int64) string { return strconv.FormatInt(n, 10) }
 // configsOf returns the settings that .dc/ctl can change too, by Kafka's names.
 func configsOf(s client.TopicSettings) configs {
 	cs := configs{
-		"cleanup.policy":        "delete",
-		"retention.ms":          number(cmp.Or(s.Retention.Milliseconds(), -1)),
-		"retention.bytes":       number(cmp.Or(int64(s.RetentionBytes)/int64(s.Partitions), -1)),
-		"min.compaction.lag.ms": number(s.Compact.Milliseconds()),
-		"segment.bytes":         number(int64(cmp.Or(s.SegmentBytes, dc.TopicSegmentBytes))),
+		"cleanup.policy":         "delete",
+		"retention.ms":           number(cmp.Or(s.Retention.Milliseconds(), -1)),
+		"retention.bytes":        number(cmp.Or(int64(s.RetentionBytes)/int64(s.Partitions), -1)),
+		"min.compaction.lag.ms":  number(s.Compact.Milliseconds()),
+		"segment.bytes":          number(int64(cmp.Or(s.SegmentBytes, dc.TopicSegmentBytes))),
+		"max.message.bytes":      number(int64(cmp.Or(s.MaxMessageBytes, maxMessageBytes))),
+		"message.timestamp.type": createTime,
+	}
+	if s.AppendTime {
+		cs["message.timestamp.type"] = logAppendTime
 	}
 	switch {
 	case s.Compact > 0 && (s.Retention > 0 || s.RetentionBytes > 0):
@@ -161,7 +173,7 @@ func statedConfigs(s client.TopicSettings) configs {
 // describe adds the defaults.
 func (cs configs) describe() (described []kmsg.DescribeConfigsResponseResourceConfig) {
 	all := configsOf(client.TopicSettings{Partitions: 1})
-	all["min.insync.replicas"], all["max.message.bytes"] = "2", number(maxMessageBytes)
+	all["min.insync.replicas"] = "2"
 	all["delete.retention.ms"], all["max.compaction.lag.ms"] = number(dc.TopicTombstoneAge.Milliseconds()), unbounded
 	maps.Copy(all, fixed)
 	maps.Copy(all, cs)
@@ -223,6 +235,9 @@ func (s *Server) configure(set *client.TopicSettings, wanted configs) error {
 		}
 		next.Kafka = client.KafkaSettings{}
 	}
+	if err := s.cfg.Formats.Check(dc.Format016); err != nil && (next.MaxMessageBytes > 0 || next.AppendTime) {
+		return refuse(kerr.InvalidConfig, "%s, or max.message.bytes above %d: %v", logAppendTime, maxMessageBytes, err)
+	}
 	// .dc/ctl allows values that a config cannot give. They stay unless their config changes.
 	before, _ := statedConfigs(*set).settings(set.Partitions)
 	if next.Compact != before.Compact {
@@ -234,6 +249,11 @@ func (s *Server) configure(set *client.TopicSettings, wanted configs) error {
 	if next.RetentionBytes != before.RetentionBytes {
 		set.RetentionBytes = next.RetentionBytes
 	}
-	set.Retention, set.Kafka = next.Retention, next.Kafka
+	if next.Kafka.MaxBatchBytes != before.Kafka.MaxBatchBytes {
+		set.MaxMessageBytes = next.MaxMessageBytes
+	} else {
+		next.Kafka.MaxBatchBytes = set.Kafka.MaxBatchBytes
+	}
+	set.Retention, set.Kafka, set.AppendTime = next.Retention, next.Kafka, next.AppendTime
 	return nil
 }

@@ -2,7 +2,6 @@ package kafka
 
 import (
 	"context"
-	"math"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -15,12 +14,16 @@ import (
 )
 
 const (
-	// pageBytes bounds what one read of a partition adds to a response. It is more than the largest message.
+	// pageBytes bounds what one read of a partition adds to a response. It is more than dc.MaxValueBytes.
 	pageBytes = 2 * dc.MiB
 	// heldPerByte is the memory for a byte of a response: in its partition's buffer, and encoded.
 	heldPerByte = 2
 	// pageMemory is the most that a read takes: the stored batches, one of them opened, and the result.
 	pageMemory = 4*dc.MiB + heldPerByte*pageBytes
+
+	// These are the same for a read that begins with a message which has not fitted into a page.
+	largePageBytes  = dc.MaxTopicMessageBytes + dc.MiB
+	largePageMemory = (2 + heldPerByte) * largePageBytes
 
 	// fetchByID is the version from which on Fetch has the ids of topics, and not their names.
 	fetchByID = 13
@@ -45,6 +48,7 @@ type source struct {
 	cursor   client.TopicCursor
 	maxBytes int
 	answer   *kmsg.FetchResponseTopicPartition
+	large    bool // the message at the cursor needs a large page
 }
 
 // fetch makes no sessions, so every request names all its partitions.
@@ -157,34 +161,40 @@ func (f *fetching) readSource(ctx context.Context, s *source) (err error) {
 func (f *fetching) readPage(ctx context.Context, s *source, compacted bool) (full bool, _ error) {
 	buf, first := s.answer.RecordBatches, f.sizeBytes == 0
 	room := min(s.maxBytes-len(buf), f.maxBytes-f.sizeBytes)
+	page, memory := pageBytes, int64(pageMemory)
+	if s.large {
+		page, memory = largePageBytes, largePageMemory
+	}
 	if first {
-		if f.fetchMemory.Acquire(ctx, pageMemory) != nil {
+		if f.fetchMemory.Acquire(ctx, memory) != nil {
 			return false, kerr.RequestTimedOut
 		}
-	} else if room < records.HeaderBytes || !f.fetchMemory.TryAcquire(pageMemory) {
+	} else if room < records.HeaderBytes || !f.fetchMemory.TryAcquire(memory) {
 		return true, nil // to wait while it holds memory could be a deadlock
 	}
-	limit := len(buf) + min(room, pageBytes)
+	limit := len(buf) + min(room, page)
 	w := records.WriterFor(f.version, buf, s.cursor.Offset, compacted)
 	err := f.cfg.Topics.Scan(ctx, s.topic.d, &s.cursor, max(room, 1), func(m *message.Message) bool {
-		if first {
-			first = false
-			return w.Add(m, math.MaxInt)
+		if first && w.Count() == 0 {
+			full = !w.Add(m, len(buf)+page)
+		} else {
+			full = !w.Add(m, limit)
 		}
-		full = !w.Add(m, limit)
 		return !full
 	})
 	s.answer.RecordBatches = w.Finish(s.cursor.Offset)
 	added := len(s.answer.RecordBatches) - len(buf)
-	if full && room == f.maxBytes-f.sizeBytes && room <= pageBytes {
+	s.large = full && w.Count() == 0 && !s.large && (first || room > page)
+	full = full && !s.large && (room <= page || w.Count() == 0)
+	if full && room == f.maxBytes-f.sizeBytes {
 		f.maxBytes = 0 // it is not worth reading all other partitions for the bytes that are left
 	}
 	if w.Count() > 0 { // an empty batch ends no wait, since kafkajs would ask for it again at once
 		f.sizeBytes += added
 	}
 	f.fetched += int64(heldPerByte * added)
-	f.fetchMemory.Release(int64(pageMemory - heldPerByte*added))
-	return full && room <= pageBytes, err
+	f.fetchMemory.Release(memory - int64(heldPerByte*added))
+	return full, err
 }
 
 // releaseFetched is called when a response has been sent.

@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -80,7 +81,7 @@ func (p *production) answer(
 	answer.Partition, answer.BaseOffset = part.Partition, -1
 	b, err := p.parse(part.Records)
 	if err == nil {
-		answer.BaseOffset, err = p.append(ctx, topic, uint32(part.Partition), b)
+		err = p.append(ctx, topic, b, &answer)
 	}
 	if err == nil {
 		return answer
@@ -105,26 +106,28 @@ func (p *production) parse(data []byte) (*records.Batch, error) {
 	return records.Parse(data)
 }
 
-// append returns the offset of the batch's first record, or -1 with an error.
-func (p *production) append(ctx context.Context, topic string, partition uint32, b *records.Batch) (int64, error) {
+// append gives the answer the offset of the batch's first record, and its timestamp if the topic has set that.
+func (p *production) append(
+	ctx context.Context, topic string, b *records.Batch, answer *kmsg.ProduceResponseTopicPartition,
+) error {
 	d, err := p.topic(ctx, topic)
 	if err == nil && p.isNew(d) {
 		_, err = p.stat(ctx, topic) // it waits for the topic's settings
 	}
 	if err != nil {
-		return -1, err
+		return err
 	}
 	sentBytes := records.HeaderBytes + len(b.Records)
 	if b.Compressed() {
 		held, err := p.decompress(ctx, b)
 		if err != nil {
-			return -1, err
+			return err
 		}
 		defer p.decompressed.Release(held)
 		defer p.decompressionMemory.Release(held)
 	}
 	run := client.Run{
-		Partition: partition, Messages: b.Messages(), Count: int(b.NumRecords),
+		Partition: uint32(answer.Partition), Messages: b.Messages(), Count: int(b.NumRecords),
 		SizeBytes: len(b.Records), SentBytes: sentBytes,
 	}
 	if b.Idempotent() {
@@ -132,11 +135,12 @@ func (p *production) append(ctx context.Context, topic string, partition uint32,
 			Producer: uint64(b.ProducerID), Epoch: uint32(b.ProducerEpoch), First: uint32(b.FirstSequence),
 		}
 	}
-	offset, err := p.cfg.Topics.Append(ctx, d, run)
+	offset, timeMs, err := p.cfg.Topics.AppendTimed(ctx, d, run)
 	if err != nil {
-		return -1, err
+		return err
 	}
-	return int64(offset), nil
+	answer.BaseOffset, answer.LogAppendTime = int64(offset), cmp.Or(timeMs, -1)
+	return nil
 }
 
 // decompress returns how much of the request's and the server's memory for that the batch still holds.

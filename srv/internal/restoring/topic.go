@@ -16,11 +16,23 @@ import (
 
 // shapeTopic sets what must precede the first message.
 func (s *Staging) shapeTopic(ctx context.Context, d client.Descriptor, old *command.TopicSettings) error {
-	return s.topics.Set(ctx, d, func(set *client.TopicSettings) error {
+	err := s.topics.Set(ctx, d, func(set *client.TopicSettings) error {
 		set.Partitions, set.Framing = max(len(old.Groups), 1), message.Framing(old.Framing)
 		set.SegmentBytes = old.SegmentBytes
 		return nil
 	})
+	if err != nil {
+		return err
+	}
+	// A topic can hold more than its limit: dead letters, and messages from before that was lowered.
+	err = s.topics.Set(ctx, d, func(set *client.TopicSettings) error {
+		set.MaxMessageBytes = dc.MaxTopicMessageBytes
+		return nil
+	})
+	if errors.Is(err, dc.Unsupported) && old.MaxMessageBytes == 0 && !old.AppendTime { // before the format of 0.16
+		return nil
+	}
+	return err
 }
 
 func (s *Staging) configureTopic(ctx context.Context, d client.Descriptor, old *command.TopicSettings) error {
@@ -29,6 +41,7 @@ func (s *Staging) configureTopic(ctx context.Context, d client.Descriptor, old *
 		set.Retention, set.RetentionBytes = millis(old.GetRetentionMs()), old.GetRetentionBytes()
 		set.Temporary, set.HoldUnterminated = millis(old.GetTemporaryMs()), old.GetHoldUnterminated()
 		set.Kafka = client.KafkaSettingsOf(old)
+		set.MaxMessageBytes, set.AppendTime = old.GetMaxMessageBytes(), old.GetAppendTime()
 		return nil
 	})
 }

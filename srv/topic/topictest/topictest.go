@@ -39,6 +39,8 @@ type World struct {
 	Release012 atomic.Bool
 	// Release013 shuts that of 0.14.
 	Release013 atomic.Bool
+	// Release015 shuts that of 0.16.
+	Release015 atomic.Bool
 	// LoseAnswer, if it is set and says so, has a call fail as if its answer was lost.
 	LoseAnswer atomic.Pointer[func(method string) bool]
 	// Tamper, if it is set while nothing is under way, sees each request first and may change it.
@@ -98,11 +100,16 @@ func (w *World) Client(n dc.NodeID) *client.Topics {
 	return t
 }
 
-// Formats has the gate that Release013 shuts.
+// Formats has the gates that Release013 and Release015 shut.
 func (w *World) Formats() dc.Formats {
 	return dc.Formats{}.With(dc.Format014, func() error {
 		if w.Release013.Load() {
 			return dc.Errorf(dc.Unsupported, "", "", "a node runs release 0.13")
+		}
+		return nil
+	}).With(dc.Format016, func() error {
+		if w.Release015.Load() {
+			return dc.Errorf(dc.Unsupported, "", "", "a node runs release 0.15")
 		}
 		return nil
 	})

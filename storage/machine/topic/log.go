@@ -48,6 +48,7 @@ func decodeMark(b []byte) (m Mark) {
 }
 
 // A Record is a batch in a log. In a segment it is a frame: offset and time as uvarints, and the batch.
+// A large one takes several frames (frames.go).
 type Record struct {
 	batch.Head
 	Offset, TimeMs uint64
@@ -104,7 +105,7 @@ func (s *step) appendRecord(l *Log, set *command.TopicSettings, offset, timeMs u
 	s.noteTimestamps(l, timeMs, b)
 	r := Record{Offset: offset, TimeMs: timeMs}
 	r.Head, _ = batch.ReadHead(b)
-	end := s.Append(segment.ID{Log: l.ID, Number: next.segment}, fields{&offset, &timeMs}.append(nil), b)
+	end := s.appendFrames(segment.ID{Log: l.ID, Number: next.segment}, offset, timeMs, b)
 	next.pass(&r, end-next.at)
 }
 
@@ -151,17 +152,24 @@ func (l *Log) Records(rd storage.Reader, start Start) iter.Seq[*Record] {
 			return
 		}
 		var r Record
+		var j joiner
+		var taken uint64 // by the frames after m that j has got
 		for m, size := l.search(rd, start), uint64(2*indexBytes); m.Messages < l.Next.Messages && m.segment <= l.Next.segment; size = min(8*size, readBytes) {
-			frames := storage.ReadSegment(rd, segment.ID{Log: l.ID, Number: m.segment}, m.at, size)
+			frames := storage.ReadSegment(rd, segment.ID{Log: l.ID, Number: m.segment}, m.at+taken, size)
 			if len(frames) == 0 {
 				m.roll()
+				taken = 0
 			}
 			for len(frames) > 0 {
 				var payload []byte
 				payload, frames = frames.Next()
-				r.At, r.Batch = m, fields{&r.Offset, &r.TimeMs}.take(payload)
-				r.Head, _ = batch.ReadHead(r.Batch) // checked when it was appended
-				m.pass(&r, uint64(segment.HeaderBytes+len(payload)))
+				taken += uint64(segment.HeaderBytes + len(payload))
+				if !j.add(&r, payload) {
+					continue
+				}
+				r.At = m
+				m.pass(&r, taken)
+				taken = 0
 				if !start(m) && !yield(&r) {
 					return
 				}

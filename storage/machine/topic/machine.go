@@ -116,6 +116,10 @@ func (s *step) run(c *command.TopicCommand) (result []byte, err error) {
 		s.tick()
 	case *command.TopicCommand_Release:
 		s.releaseAhead(op.Release)
+	case *command.TopicCommand_Stage:
+		s.stage(op.Stage)
+	case *command.TopicCommand_Staged:
+		return s.runStaged(c, op.Staged)
 	case *command.TopicCommand_Sweep:
 		s.sweep(op.Sweep)
 	case *command.TopicCommand_Upgrade:

@@ -26,7 +26,7 @@ func (s *step) publish(c *command.TopicPublish, quotas []*command.TopicQuota) er
 		if err != nil {
 			return err
 		}
-		if err := s.checkParts(c.Parts); err != nil {
+		if err := s.checkParts(c); err != nil {
 			return err
 		}
 		rows, err := s.dedupe(st.Settings, c.Parts, duplicate)
@@ -39,6 +39,9 @@ func (s *step) publish(c *command.TopicPublish, quotas []*command.TopicQuota) er
 		s.remember(rows)
 	}
 	s.route(c.Parts, duplicate)
+	if c.TellTime {
+		s.result.TimeMs = s.now()
+	}
 	return nil
 }
 
@@ -51,12 +54,21 @@ const (
 
 // CheckParts refuses a publish that is beyond a limit, whatever the state.
 func CheckParts(parts []*command.TopicPart) error {
+	return CheckPublish(&command.TopicPublish{Parts: parts})
+}
+
+// CheckPublish is [CheckParts] with the limits that a publish asks for.
+func CheckPublish(c *command.TopicPublish) error {
+	parts, limit, name := c.GetParts(), dc.MaxTopicPublishBytes, "MaxTopicPublishBytes"
+	if c.GetLarge() {
+		limit, name = dc.MaxTopicLargePublishBytes, "MaxTopicLargePublishBytes"
+	}
 	if len(parts) > dc.MaxTopicParts {
 		return dc.Errorf(dc.TooLarge, "", "", "one publish has up to %d messages with an id, a producer or a delay of their own (MaxTopicParts)", dc.MaxTopicParts)
 	}
 	size := 0
 	for _, part := range parts {
-		if _, err := batch.ReadHead(part.Batch); err != nil {
+		if err := batch.CheckHead(part.Batch, c.Large); err != nil {
 			return err
 		}
 		if max(len(part.Id), len(part.Producer)) > dc.MaxNameBytes {
@@ -67,15 +79,15 @@ func CheckParts(parts []*command.TopicPart) error {
 		}
 		size += partBytes + len(part.Batch) + len(part.Id) + len(part.Producer)
 	}
-	if size > dc.MaxTopicPublishBytes {
-		return dc.Errorf(dc.TooLarge, "", "", "a publish of %d bytes exceeds the limit of %d (MaxTopicPublishBytes)", size, dc.MaxTopicPublishBytes)
+	if size > limit {
+		return dc.Errorf(dc.TooLarge, "", "", "a publish of %d bytes exceeds the limit of %d (%s)", size, limit, name)
 	}
 	return nil
 }
 
-func (s *step) checkParts(parts []*command.TopicPart) error {
-	err := CheckParts(parts)
-	for _, part := range parts {
+func (s *step) checkParts(c *command.TopicPublish) error {
+	err := CheckPublish(c)
+	for _, part := range c.Parts {
 		switch {
 		case err != nil:
 			return err

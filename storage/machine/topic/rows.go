@@ -31,6 +31,7 @@ const (
 	rowParcel     = 'Q' // group, number: command.TopicCommand
 	rowInbox      = 'H' // group: the number of the next parcel
 	rowReceipt    = 'R' // group, number modulo keptReceipts: command.TopicResult
+	rowStaged     = 'U' // index: the id of an operation, and a piece of it
 	rowFired      = 'V' // the key of the last timer that fired
 )
 

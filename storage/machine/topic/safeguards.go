@@ -31,7 +31,11 @@ const recordHeadBytes = 32
 // partSize is the most that a part adds to [UsedBytes].
 func partSize(part *command.TopicPart) uint64 {
 	head, _ := batch.ReadHead(part.Batch) // CheckParts refuses a malformed one
-	return max(head.LogBytes, uint64(len(part.Batch))+recordHeadBytes)
+	stored := len(part.Batch) + recordHeadBytes
+	if splits(part.Batch) {
+		stored += (len(part.Batch)/splitBytes + 1) * splitHeadBytes
+	}
+	return max(head.LogBytes, uint64(stored))
 }
 
 // A Growth is what a publish adds to one topic.

@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"missingos/storage"
-	"missingos/storage/batch"
 	"missingos/storage/command"
 	"missingos/storage/edit"
 	"missingos/storage/segment"
@@ -29,14 +28,14 @@ func (p *Partition) Surviving(rd storage.Reader, n uint32, each func(*Record) er
 			}
 		}
 		for number := l.First.segment; number <= l.Next.segment && l.Messages() > 0; number++ {
+			var j joiner
 			for at, more := uint64(0), true; more; {
 				frames := storage.ReadSegment(rd, segment.ID{Log: l.ID, Number: number}, at, readBytes)
 				for at, more = at+uint64(len(frames)), len(frames) > 0; len(frames) > 0; {
 					var r Record
 					var payload []byte
 					payload, frames = frames.Next()
-					r.Batch = fields{&r.Offset, &r.TimeMs}.take(payload)
-					if r.Head, _ = batch.ReadHead(r.Batch); r.Offset < l.First.Offset {
+					if !j.add(&r, payload) || r.Offset < l.First.Offset {
 						continue
 					}
 					skipTo(r.Offset)

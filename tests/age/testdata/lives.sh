@@ -136,13 +136,14 @@ life_of_group() {
 
 life_of_topic() {
 	mkdir "topics/$1" "topics/$1/groups/reader"
-	printf 'partitions 2\ndedupe 30s\n' >"topics/$1/.dc/ctl"
+	printf 'partitions 2\ndedupe 30s\nmax-message-bytes 4M\ntimestamps append\n' >"topics/$1/.dc/ctl"
 	[[ $1 != *0 ]] || echo 'trash 10s' >"topics/$1/.dc/ctl"
 	seq 10 >>"topics/$1/log"
 	dcctl topic publish --id "$1" --delay 30s "$1" later
 	dcctl topic publish --id "$1" live once
 	read -r _ <topics/live/groups/reader/next
 	read -r _ <"$other/topics/$1/groups/reader/take"
+	[[ $1 != *7 ]] || head -c 1700K /dev/urandom | base64 -w 0 | dcctl topic publish --delay 30s "$1"
 	echo drop >"topics/$1/.dc/ctl"
 }
 

@@ -158,6 +158,11 @@ done
 echo 'prefetch 20' >topics/orders/groups/billing/ctl
 printf 'framing json\ntemporary 24h\n' >topics/framed/.dc/ctl
 echo '{"value":"urgent","priority":7}' >>topics/framed/log
+mkdir topics/large
+if echo 'max-message-bytes 4M' 2>/dev/null >topics/large/.dc/ctl; then # since 0.16
+	echo 'timestamps append' >topics/large/.dc/ctl
+	head -c 1700K /dev/urandom | base64 -w 0 | dcctl topic publish large
+fi
 as cleo sh -c 'umask 077; mkdir topics/private; echo secret >>topics/private/log'
 echo 'trash 7d' >topics/dropped/.dc/ctl
 echo 'in the trash' >>topics/dropped/log

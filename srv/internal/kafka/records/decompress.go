@@ -26,10 +26,10 @@ const (
 
 // DecompressBytes is the most memory that [Batch.Decompress] uses: a scratch buffer, and then either the result or two
 // blocks of lz4, which have up to 8 MiB each.
-const DecompressBytes = dc.MaxKafkaBatchBytes + 17*dc.MiB
+const DecompressBytes = dc.MaxKafkaLargeBatchBytes + 17*dc.MiB
 
 // A scratch is larger than a batch may be by two blocks of zstd, so the size of the output shows that one is too large.
-type scratch [dc.MaxKafkaBatchBytes + 256*dc.KiB]byte
+type scratch [dc.MaxKafkaLargeBatchBytes + 256*dc.KiB]byte
 
 var scratches = sync.Pool{New: func() any { return new(scratch) }}
 
@@ -41,7 +41,7 @@ var zstdDecoder = sync.OnceValues(func() (*zstd.Decoder, error) {
 // Compressed tells whether the batch needs [Batch.Decompress].
 func (b *Batch) Compressed() bool { return b.Attributes&codecBits != codecNone || b.Magic < magic }
 
-// Decompress replaces the records of a compressed batch or a message set. It gives up at dc.MaxKafkaBatchBytes.
+// Decompress replaces the records of a compressed batch or a message set. It gives up at dc.MaxKafkaLargeBatchBytes.
 func (b *Batch) Decompress() error {
 	buf := scratches.Get().(*scratch)
 	defer scratches.Put(buf)
@@ -77,7 +77,7 @@ func (buf *scratch) decompress(codec int16, data []byte) (plain []byte, err erro
 		return nil, refuse(kerr.UnsupportedCompressionType, "there is no compression codec %d", codec)
 	}
 	switch {
-	case len(plain) > dc.MaxKafkaBatchBytes,
+	case len(plain) > dc.MaxKafkaLargeBatchBytes,
 		errors.Is(err, xerial.ErrDstTooSmall), errors.Is(err, zstd.ErrDecoderSizeExceeded):
 		return nil, errTooLarge
 	case err != nil: // the CRC was right, so it is of no use to send it again
@@ -99,7 +99,7 @@ func fill(buf []byte, r io.Reader) (_ []byte, err error) {
 }
 
 // maxLZ4Reads is enough for a batch in blocks of 1 KiB. Clients use blocks of 64 KiB or more.
-const maxLZ4Reads = 3 * dc.MaxKafkaBatchBytes / dc.KiB
+const maxLZ4Reads = 3 * dc.MaxKafkaLargeBatchBytes / dc.KiB
 
 // fewReads bounds the depth of lz4's reader, which calls itself for each header of a legacy frame.
 type fewReads struct {

@@ -16,7 +16,8 @@ import (
 // an offset, a length, a CRC, its magic, attributes, from magic 1 on a timestamp, a key and a value. The value of a
 // compressed message is another set.
 
-// wrapperBytes is the least that a compressed message counts towards dc.MaxKafkaBatchBytes, for starting its codec.
+// wrapperBytes is the least that a compressed message counts towards dc.MaxKafkaLargeBatchBytes, for starting its
+// codec.
 const wrapperBytes = 256
 
 // A conversion turns a message set into a batch.
@@ -65,7 +66,7 @@ func (c *conversion) addMessage(data []byte, inner bool) error {
 	}
 	if codec == codecNone {
 		setFlags(&m)
-		if !c.w.Add(&m, dc.MaxKafkaBatchBytes) {
+		if !c.w.Add(&m, dc.MaxKafkaLargeBatchBytes) {
 			return errTooLarge
 		}
 		return nil
@@ -77,7 +78,7 @@ func (c *conversion) addMessage(data []byte, inner bool) error {
 	if err != nil {
 		return err
 	}
-	if c.decompressed += max(len(set), wrapperBytes); c.decompressed > dc.MaxKafkaBatchBytes {
+	if c.decompressed += max(len(set), wrapperBytes); c.decompressed > dc.MaxKafkaLargeBatchBytes {
 		return errTooLarge
 	}
 	return c.addSet(set, true)
@@ -109,6 +110,7 @@ func (w *Writer) addLegacy(m *message.Message, limitBytes int) bool {
 	sumAt := len(buf)
 	buf = append(buf, 0, 0, 0, 0, byte(w.header.Magic), 0)
 	if w.header.Magic == 1 {
+		buf[len(buf)-1] = byte(attributesOf(m))
 		buf = kbin.AppendInt64(buf, m.Timestamp())
 	}
 	w.buf = appendLegacyField(appendLegacyField(buf, m.Key, !m.HasKey()), m.Value, w.nullValue(m))

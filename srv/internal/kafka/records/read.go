@@ -27,6 +27,7 @@ const (
 // The attributes of a batch.
 const (
 	codecBits        = 0x07
+	appendTimeBit    = 0x08 // all records have the batch's greatest timestamp, which the broker has given
 	transactionalBit = 0x10
 	controlBit       = 0x20
 )
@@ -57,7 +58,8 @@ func (r refusal) Unwrap() error { return r.kind }
 var ErrTransaction = refuse(kerr.TransactionalIDAuthorizationFailed, "transactions are not supported")
 
 var errTooLarge = refuse(kerr.MessageTooLarge,
-	"the records of a batch exceed the limit of %d bytes (MaxKafkaBatchBytes)", dc.MaxKafkaBatchBytes)
+	"the records of a batch exceed the limit of %d bytes (MaxKafkaLargeBatchBytes), whatever the topic's "+
+		"max.message.bytes", dc.MaxKafkaLargeBatchBytes)
 
 // Parse checks the header and the CRC of a batch. It does not look at the records.
 func Parse(data []byte) (*Batch, error) {
@@ -82,7 +84,7 @@ func Parse(data []byte) (*Batch, error) {
 			b.NumRecords, b.LastOffsetDelta)
 	case b.Idempotent() && (b.ProducerEpoch < 0 || b.FirstSequence < 0):
 		return nil, refuse(kerr.InvalidRecord, "the batch has a producer id without an epoch or a sequence number")
-	case len(b.Records) > dc.MaxKafkaBatchBytes:
+	case len(b.Records) > dc.MaxKafkaLargeBatchBytes:
 		return nil, errTooLarge
 	}
 	return b, nil

@@ -11,13 +11,15 @@ import (
 	"missingos/srv/dc/message"
 )
 
-// A Writer appends one batch without compression to a buffer.
+// A Writer appends a batch without compression to a buffer. It begins another where the type of the timestamps changes,
+// and for each timestamp that the topic has given.
 type Writer struct {
 	buf       []byte
 	start     int // of the batch
 	base      uint64
 	compacted bool
 	header    kmsg.RecordBatch
+	earlier   int // messages in the batches before
 }
 
 // NewWriter begins a batch for messages from an offset on. In a compacted topic, every deletion has a null value.
@@ -40,7 +42,7 @@ func WriterFor(version int16, buf []byte, offset uint64, compacted bool) *Writer
 }
 
 // Count returns how many messages were added.
-func (w *Writer) Count() int { return int(w.header.NumRecords) }
+func (w *Writer) Count() int { return w.earlier + int(w.header.NumRecords) }
 
 func (w *Writer) nullValue(m *message.Message) bool {
 	return m.Flags&message.NullValue != 0 || w.compacted && m.Deletes()
@@ -51,6 +53,9 @@ func (w *Writer) nullValue(m *message.Message) bool {
 func (w *Writer) Add(m *message.Message, limitBytes int) bool {
 	if w.header.Magic < magic {
 		return w.addLegacy(m, limitBytes)
+	}
+	if w.header.NumRecords > 0 && !w.continues(m) {
+		return w.addToNext(m, limitBytes)
 	}
 	base, firstMs := w.base, w.header.FirstTimestamp
 	if w.header.NumRecords == 0 {
@@ -77,7 +82,33 @@ func (w *Writer) Add(m *message.Message, limitBytes int) bool {
 	}
 	w.buf, w.base, w.header.FirstTimestamp = buf, base, firstMs
 	w.header.MaxTimestamp = max(w.header.MaxTimestamp, m.Timestamp())
+	w.header.Attributes = attributesOf(m)
 	w.header.NumRecords++
+	return true
+}
+
+func attributesOf(m *message.Message) int16 {
+	if m.Stamped {
+		return appendTimeBit
+	}
+	return 0
+}
+
+// continues tells whether m can be in one batch with the messages before it.
+func (w *Writer) continues(m *message.Message) bool {
+	attributes := attributesOf(m)
+	return attributes == w.header.Attributes && (attributes == 0 || m.Timestamp() == w.header.MaxTimestamp)
+}
+
+// addToNext ends the batch and begins another with m, if that fits.
+func (w *Writer) addToNext(m *message.Message, limitBytes int) bool {
+	next := NewWriter(w.buf, m.Offset, w.compacted)
+	if !next.Add(m, limitBytes) {
+		return false
+	}
+	w.buf, next.earlier = next.buf[:next.start], w.Count()
+	w.Finish(m.Offset)
+	*w = *next
 	return true
 }
 

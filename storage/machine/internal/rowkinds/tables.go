@@ -138,6 +138,7 @@ var Topic = Table{kinds: []kind{
 	{'H', "the next entry from each other group", restored, ""},
 	{'R', "results of such entries", restored, ""},
 	{'K', "members of Kafka's consumer groups", dropped, "they were connected to the old nodes"},
+	{'U', "pieces of a large command", dropped, "its end was not applied, so nobody was answered"},
 
 	{'t', "topics in the legacy format", restored, ""},
 	{'b', "batches in the legacy format", restored, ""},
