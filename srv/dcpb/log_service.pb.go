@@ -170,14 +170,15 @@ type LogReadRequest struct {
 	Uid   *uint32 `protobuf:"varint,6,opt,name=uid,proto3,oneof" json:"uid,omitempty"`
 	Job   string  `protobuf:"bytes,7,opt,name=job,proto3" json:"job,omitempty"`
 	// For LINES.
-	SinceNs       int64  `protobuf:"varint,8,opt,name=since_ns,json=sinceNs,proto3" json:"since_ns,omitempty"`
-	UntilNs       int64  `protobuf:"varint,9,opt,name=until_ns,json=untilNs,proto3" json:"until_ns,omitempty"`
-	Level         uint32 `protobuf:"varint,10,opt,name=level,proto3" json:"level,omitempty"`
-	Grep          string `protobuf:"bytes,11,opt,name=grep,proto3" json:"grep,omitempty"`
-	Reverse       bool   `protobuf:"varint,12,opt,name=reverse,proto3" json:"reverse,omitempty"`
-	MaxBytes      uint32 `protobuf:"varint,13,opt,name=max_bytes,json=maxBytes,proto3" json:"max_bytes,omitempty"`
-	WaitMs        uint32 `protobuf:"varint,14,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"` // for a line that matches, if there is none yet
-	Audit         bool   `protobuf:"varint,50,opt,name=audit,proto3" json:"audit,omitempty"`                 // the lines of /dc/auth/audit, which have a store of their own
+	SinceNs       int64   `protobuf:"varint,8,opt,name=since_ns,json=sinceNs,proto3" json:"since_ns,omitempty"`
+	UntilNs       int64   `protobuf:"varint,9,opt,name=until_ns,json=untilNs,proto3" json:"until_ns,omitempty"`
+	Level         uint32  `protobuf:"varint,10,opt,name=level,proto3" json:"level,omitempty"`
+	Grep          string  `protobuf:"bytes,11,opt,name=grep,proto3" json:"grep,omitempty"`
+	Reverse       bool    `protobuf:"varint,12,opt,name=reverse,proto3" json:"reverse,omitempty"`
+	MaxBytes      uint32  `protobuf:"varint,13,opt,name=max_bytes,json=maxBytes,proto3" json:"max_bytes,omitempty"`
+	WaitMs        uint32  `protobuf:"varint,14,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"` // for a line that matches, if there is none yet
+	Task          *uint32 `protobuf:"varint,15,opt,name=task,proto3,oneof" json:"task,omitempty"`             // see logs.Filter; a node of 0.15 ignores it
+	Audit         bool    `protobuf:"varint,50,opt,name=audit,proto3" json:"audit,omitempty"`                 // the lines of /dc/auth/audit, which have a store of their own
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -306,6 +307,13 @@ func (x *LogReadRequest) GetMaxBytes() uint32 {
 func (x *LogReadRequest) GetWaitMs() uint32 {
 	if x != nil {
 		return x.WaitMs
+	}
+	return 0
+}
+
+func (x *LogReadRequest) GetTask() uint32 {
+	if x != nil && x.Task != nil {
+		return *x.Task
 	}
 	return 0
 }
@@ -674,7 +682,7 @@ const file_log_service_proto_rawDesc = "" +
 	"\x11log_service.proto\x12\x05dc.v1\x1a\fheader.proto\"7\n" +
 	"\x0eLogSealRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\x0e\n" +
-	"\fLogSealReply\"\xdb\x03\n" +
+	"\fLogSealReply\"\xfd\x03\n" +
 	"\x0eLogReadRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12.\n" +
 	"\x04what\x18\x02 \x01(\x0e2\x1a.dc.v1.LogReadRequest.WhatR\x04what\x12\x14\n" +
@@ -690,7 +698,8 @@ const file_log_service_proto_rawDesc = "" +
 	"\x04grep\x18\v \x01(\tR\x04grep\x12\x18\n" +
 	"\areverse\x18\f \x01(\bR\areverse\x12\x1b\n" +
 	"\tmax_bytes\x18\r \x01(\rR\bmaxBytes\x12\x17\n" +
-	"\await_ms\x18\x0e \x01(\rR\x06waitMs\x12\x14\n" +
+	"\await_ms\x18\x0e \x01(\rR\x06waitMs\x12\x17\n" +
+	"\x04task\x18\x0f \x01(\rH\x01R\x04task\x88\x01\x01\x12\x14\n" +
 	"\x05audit\x182 \x01(\bR\x05audit\":\n" +
 	"\x04What\x12\t\n" +
 	"\x05LINES\x10\x00\x12\b\n" +
@@ -699,7 +708,8 @@ const file_log_service_proto_rawDesc = "" +
 	"\x03END\x10\x03\x12\n" +
 	"\n" +
 	"\x06STATUS\x10\x04B\x06\n" +
-	"\x04_uid\"\xe5\x01\n" +
+	"\x04_uidB\a\n" +
+	"\x05_task\"\xe5\x01\n" +
 	"\fLogReadReply\x12\x14\n" +
 	"\x05after\x18\x01 \x01(\x03R\x05after\x12\x13\n" +
 	"\x05up_to\x18\x02 \x01(\x03R\x04upTo\x12\x14\n" +

@@ -31,6 +31,9 @@ type Filter struct {
 	UID          *uint32
 	Level        Level  // this one and worse
 	Grep         string // a regular expression (RE2) that a part of the message matches
+	// Task, with Job, keeps only that task's output and the notes about the whole job, such as that of dropped lines.
+	// A node of 0.15 ignores it.
+	Task *uint32
 }
 
 // A Query is a filter, and what to do with the records that pass it.

@@ -71,7 +71,7 @@ func lossNote(node string) note {
 // requestOf asks for all that passes a filter.
 func requestOf(what dcpb.LogReadRequest_What, f logs.Filter) *dcpb.LogReadRequest {
 	req := &dcpb.LogReadRequest{
-		What: what, UpTo: math.MaxInt64, Uid: f.UID, Job: f.Job, Level: uint32(f.Level), Grep: f.Grep,
+		What: what, UpTo: math.MaxInt64, Uid: f.UID, Job: f.Job, Level: uint32(f.Level), Grep: f.Grep, Task: f.Task,
 	}
 	if f.Since.Unix() > 0 {
 		req.SinceNs = f.Since.UnixNano()

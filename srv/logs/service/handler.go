@@ -3,6 +3,7 @@ package service
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"time"
 
 	"missingos/srv/dc"
@@ -74,6 +75,9 @@ func (s *Service) scanOf(who dc.Principal, req *dcpb.LogReadRequest, node string
 		Selection: store.Selection{After: req.After, UpTo: req.UpTo, UID: req.Uid, Job: req.Job},
 		Since:     req.SinceNs, Until: req.UntilNs, Level: logs.Level(req.Level),
 		Reverse: req.Reverse, Exact: req.Exact, MaxBytes: int(max(1, min(req.MaxBytes, maxPageBytes))),
+	}
+	if req.Task != nil {
+		scan.Sources = []string{fmt.Sprintf("job:%s/%d", req.Job, *req.Task), "job:" + req.Job}
 	}
 	if err := s.restrict(&scan.Selection, s.env.Access(), who, req.What, node); err != nil {
 		return scan, err

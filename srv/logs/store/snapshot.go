@@ -51,7 +51,8 @@ type Scan struct {
 	Since, Until int64 // Since <= time < Until; an Until of 0 is no bound
 	Level        logs.Level
 	Pattern      *Pattern
-	Reverse      bool // newest first
+	Sources      []string // if there are any, only their lines
+	Reverse      bool     // newest first
 	// Exact asks for lines that add up to what Measure has said. Damaged lines are replaced by placeholders, and
 	// deleted ones fail with dc.Stale.
 	Exact    bool
@@ -358,6 +359,7 @@ func (r *reader) candidates(lines []byte) func(func(*Line) bool) {
 		for d := NewDecoder(lines); d.Next() && d.Key <= s.UpTo; {
 			switch {
 			case !s.has(&d.Line) || d.Level < s.Level || d.Time < s.Since || s.Until != 0 && d.Time >= s.Until:
+			case len(s.Sources) > 0 && !slices.Contains(s.Sources, d.Source):
 			case !s.Pattern.mayMatch(d.Text):
 			case s.Reverse:
 				found = append(found, d.Line)
