@@ -44,7 +44,7 @@ func TestInABrowserHostileTextStaysText(t *testing.T) {
 		b.Window(window.width, 900, window.scheme)
 		for _, view := range []string{
 			"", "nodes", "node?name=n1", "jobs", "job?name=" + name, "processes", "plots",
-			"storage", "log", "slow", "trace?id=" + traceID,
+			"storage", "log", "slow", "trace?id=" + traceID, "spec?name=" + name, "task?task=1&name=" + name,
 		} {
 			b.Open(origin + "/#/" + view)
 			b.WaitText(hostile)

@@ -101,7 +101,7 @@ func (f fakeJobs) List(_ context.Context, after string, limit int) (jobs []*work
 		if name > after {
 			jobs = append(jobs, &work.Job{
 				Name: name, Count: 3, Running: 2, Placed: map[uint32]uint32{1: 2},
-				SubmittedMs: time.Now().UnixMilli() - 1e7,
+				SubmittedMs: time.Now().UnixMilli() - 1e7, Version: 2, Events: 1,
 			})
 		}
 	}
@@ -129,6 +129,22 @@ func (fakeJobs) Tasks(_ context.Context, id uint64, from uint32, limit int) ([]*
 	return tasks[min(from, 3):], map[uint64]string{1: "n1"}, nil
 }
 
+func (fakeJobs) Versions(_ context.Context, _ uint64, number uint32) ([]*work.Version, error) {
+	if number == 0 {
+		return []*work.Version{{Number: 1}, {Number: 2}}, nil
+	}
+	return []*work.Version{{Number: number, Spec: fmt.Appendln(nil, hostile, number)}}, nil
+}
+
+func (fakeJobs) Events(_ context.Context, _, from uint64) ([]*work.Events, map[uint64]string, error) {
+	batches := []*work.Events{{Number: 1, AtMs: time.Now().Truncate(time.Hour).UnixMilli(), Events: []*work.Event{
+		{What: "halted", Task: -1, Detail: hostile},
+		{What: "placed", Task: 1, Node: 1},
+		{What: "exited", Task: 1, Node: 1, Detail: "exit 1: " + hostile},
+	}}}
+	return batches[min(from-1, 1):], map[uint64]string{1: "n1"}, nil
+}
+
 func (fakeJobs) Why(context.Context, uint64) (string, error) { return hostile + "\n", nil }
 
 func (f *fake) List(_ context.Context, filter proc.Filter, each func([]proc.Process) error) ([]string, error) {
@@ -153,6 +169,12 @@ func (f *fake) Query(_ context.Context, q metrics.Query) (metrics.Result, error)
 		return metrics.Result{}, dc.Errorf(dc.Invalid, "", "", "1:2: unclosed left parenthesis")
 	case "none":
 		return metrics.Result{}, nil
+	}
+	if q.Start.IsZero() {
+		point := []metrics.Point{{Value: 1}}
+		return metrics.Result{Series: []metrics.Series{
+			{Points: point}, {Labels: map[string]string{"job": hostile}, Points: point},
+		}}, nil
 	}
 	var r metrics.Result
 	for i := 1; i <= min(f.nodes, 50); i++ {

@@ -87,6 +87,7 @@ type taskRow struct {
 	State     string `json:"state"`
 	Node      string `json:"node"`
 	Attempt   uint32 `json:"attempt"`
+	Version   uint32 `json:"version"`
 	Exit      *int32 `json:"exit"`
 	Reason    string `json:"reason"`
 	StartedMs int64  `json:"started"`
@@ -102,6 +103,8 @@ type jobDetail struct {
 	Next  uint32    `json:"next,omitempty"`
 	// MayControl says that the page offers to change the job.
 	MayControl bool `json:"mayControl"`
+	// TasksHidden says that the policy denies the caller the job's file ps.
+	TasksHidden bool `json:"tasksHidden"`
 }
 
 // jobsByID is a [Jobs] that can also give a job with its health, which a look-up by name leaves out.
@@ -117,9 +120,9 @@ func (p *page) job(ctx context.Context, q url.Values) (jobDetail, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, quorumTimeout)
 	defer cancel()
-	j, err := p.Jobs.Named(ctx, strings.ToValidUTF8(q.Get("name"), "?"))
+	j, err := p.jobWithFile(ctx, q, "status")
 	if err != nil {
-		return jobDetail{}, explainJobs(err)
+		return jobDetail{}, err
 	}
 	if byID, ok := p.Jobs.(jobsByID); ok {
 		if j, err = byID.Job(ctx, j.Id); err != nil {
@@ -134,6 +137,12 @@ func (p *page) job(ctx context.Context, q url.Values) (jobDetail, error) {
 	if d.Why, err = p.Jobs.Why(ctx, j.Id); err != nil {
 		return jobDetail{}, explainJobs(err)
 	}
+	if !p.mayRead(ctx, jobFile(j, "why")) {
+		d.Why = ""
+	}
+	if !p.mayRead(ctx, jobFile(j, "ps")) {
+		tasks, d.TasksHidden = nil, true
+	}
 	d.Job.OwnerName = p.userNames(ctx).owner(d.Job.Owner)
 	if len(tasks) > pageRows {
 		tasks, d.Next = tasks[:pageRows], tasks[pageRows].Index
@@ -141,7 +150,7 @@ func (p *page) job(ctx context.Context, q url.Values) (jobDetail, error) {
 	for _, t := range tasks {
 		row := taskRow{
 			Index: t.Index, State: work.Word(t.State), Node: nodes[t.Node], Attempt: t.Attempt, Reason: t.Reason,
-			StartedMs: t.StartedMs, GPUs: t.Gpus,
+			StartedMs: t.StartedMs, GPUs: t.Gpus, Version: t.Version,
 		}
 		if t.EndedMs != 0 && t.Exit >= 0 {
 			row.Exit = &t.Exit

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"missingos/srv/dc"
 	"missingos/srv/logs"
 )
 
@@ -37,8 +38,15 @@ func (p *page) log(ctx context.Context, q url.Values) (logList, error) {
 	query, queryErr := logs.ParseWords(words, p.Now())
 	rows, rowsErr := number(q, "rows")
 	skip, skipErr := number(q, "skip")
-	if err := cmp.Or(queryErr, rowsErr, skipErr); err != nil {
+	task, taskErr := number(q, "task")
+	if err := cmp.Or(queryErr, rowsErr, skipErr, taskErr); err != nil {
 		return logList{}, err
+	}
+	if q.Get("task") != "" {
+		if query.Job == "" {
+			return logList{}, dc.Errorf(dc.Invalid, "", "", "name the job of task %d too", task)
+		}
+		query.Task = &task
 	}
 	end := min(int(skip+min(cmp.Or(rows, logRows), logRows)), logs.MaxLast)
 	query.Last = uint64(min(end+1, logs.MaxLast))
@@ -51,7 +59,9 @@ func (p *page) log(ctx context.Context, q url.Values) (logList, error) {
 		list.Older, r.Records = &logCursor{next.UTC().Add(time.Nanosecond), end - same}, r.Records[:end]
 	}
 	list.Records = first(r.Records[min(int(skip), len(r.Records)):], logRows)
+	users := p.userNames(ctx)
 	for i := range list.Records {
+		list.Records[i].Source = users.source(list.Records[i].Source)
 		list.Records[i].Message = shorten(list.Records[i].Message)
 	}
 	return list, err

@@ -72,7 +72,8 @@ type Jobs interface {
 
 type page struct {
 	Sources
-	status statusCache
+	status  statusCache
+	history jobHistory // Jobs, if it is one
 }
 
 // Data returns the handler of /ui/. Its requests must have a principal.
@@ -84,6 +85,7 @@ func Data(sources Sources) http.Handler {
 	mux.Handle("GET /ui/nodes", serveJSON(p.nodes))
 	mux.Handle("GET /ui/node", serveJSON(p.node))
 	mux.Handle("GET /ui/gpus", serveJSON(p.gpus))
+	mux.Handle("GET /ui/load", serveJSON(p.load))
 	mux.Handle("GET /ui/jobs", serveJSON(p.jobs))
 	mux.Handle("GET /ui/job", serveJSON(p.job))
 	mux.Handle("GET /ui/processes", serveJSON(p.processes))
@@ -93,6 +95,13 @@ func Data(sources Sources) http.Handler {
 	mux.Handle("GET /ui/slow", serveJSON(p.slow))
 	mux.Handle("GET /ui/trace", serveJSON(p.trace))
 	mux.HandleFunc("POST /ui/control", p.serveControl)
+	if history, ok := p.Jobs.(jobHistory); ok {
+		p.history = history
+		mux.Handle("GET /ui/versions", serveJSON(p.versions))
+		mux.Handle("GET /ui/spec", serveJSON(p.spec))
+		mux.Handle("GET /ui/failures", serveJSON(p.failures))
+		mux.Handle("GET /ui/attempts", serveJSON(p.attempts))
+	}
 	if p.Storage != nil {
 		mux.Handle("GET /ui/space", serveJSON(p.space))
 		mux.Handle("GET /ui/codes", serveJSON(p.codes))
@@ -161,7 +170,7 @@ func (p *page) session(ctx context.Context, _ url.Values) (session, error) {
 		UID: who.UID,
 	}
 	if who.SignedIn() {
-		s.User, s.Admin = who.Via.User, who.Via.Admin
+		s.User, s.Admin = p.userNames(ctx).complete(who.UID, who.Via.User), who.Via.Admin
 	}
 	return s, nil
 }

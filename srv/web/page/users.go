@@ -5,6 +5,7 @@ import (
 	"context"
 	"os/user"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 )
@@ -52,7 +53,21 @@ func (n userNames) complete(uid uint32, onNode string) string {
 	if onNode != decimal(uid) {
 		return onNode
 	}
+	if uid == 0 {
+		return "root"
+	}
 	return cmp.Or(n.cluster()[uid], onNode)
+}
+
+// source puts a name in place of the number in a log line's source user:UID or user:UID,job:JOB.
+func (n userNames) source(source string) string {
+	who, _, _ := strings.Cut(source, ",")
+	digits, isUser := strings.CutPrefix(who, "user:")
+	uid, err := strconv.ParseUint(digits, 10, 32)
+	if !isUser || err != nil {
+		return source
+	}
+	return "user:" + n.complete(uint32(uid), digits) + source[len(who):]
 }
 
 // filter returns the uid for a name that only the cluster knows, and any other word as it is.

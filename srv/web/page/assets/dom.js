@@ -48,7 +48,7 @@ export function heading(title, ...links) {
 
 const tones = new Map(Object.entries({
   good: ['up', 'running', 'held'],
-  warn: ['draining', 'pending', 'placed', 'waiting', 'stopping', 'paused', 'warning', 'unknown'],
+  warn: ['draining', 'pending', 'placed', 'waiting', 'stopping', 'paused', 'warning', 'unknown', 'halted'],
   bad: ['down', 'failed', 'critical', 'restart-loop', 'not-ready', 'runs-failing', 'lost'],
   done: ['succeeded'],
 }).flatMap(([tone, words]) => words.map(word => [word, tone])));

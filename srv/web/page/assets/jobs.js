@@ -1,5 +1,6 @@
 // The list of jobs, and one job with its tasks.
 
+import { failurePanel } from './attempts.js';
 import { jobButtons } from './control.js';
 import { badge, el, empty, facts, filters, heading, jobLink, link, nodeLink, pager, table } from './dom.js';
 import { count, duration, time } from './format.js';
@@ -7,6 +8,7 @@ import { logPanel } from './log.js';
 import { panel } from './panel.js';
 import { jobPlots, plotGrid } from './plots.js';
 import { processPanel } from './processes.js';
+import { specPanel } from './spec.js';
 
 function taskCounts(j) {
   const states = ['running', 'pending', 'succeeded', 'failed'].filter(state => j[state]);
@@ -50,7 +52,7 @@ export function jobsView(params) {
 
 export function jobView(params) {
   const job = params.name ?? '';
-  const render = ({ job: j, why, tasks, next, mayControl }) => [
+  const render = ({ job: j, why, tasks, next, mayControl, tasksHidden }) => [
     facts([
       ['Phase', phase(j)],
       ['Type', j.type],
@@ -65,24 +67,28 @@ export function jobView(params) {
     j.detail && el('pre.why', j.detail),
     why && el('pre.why', why.trimEnd()),
     tasks.length ? table('Tasks', [
-      ['Task', t => String(t.index), 'number'],
+      ['Task', t => link(String(t.index), 'task', { name: job, task: t.index }), 'number'],
       ['State', t => badge(t.state)],
       ['Node', t => nodeLink(t.node)],
       ...tasks.some(t => t.gpus) ? [['GPUs', t => t.gpus?.join(', ')]] : [],
-      ['Attempt', t => t.attempt > 0 && String(t.attempt), 'number'],
+      ['Attempt', t => t.attempt > 0 && link(String(t.attempt), 'task', { name: job, task: t.index }), 'number'],
+      ['Version', t => t.attempt > 0 && String(t.version), 'number'],
       ['Started', t => time(t.started)],
       ['Ran for', t => t.took > 0 && duration(t.took), 'number'],
       ['Exit', t => t.exit, 'number'],
       ['Reason', t => t.reason, 'text'],
       ['Trace', t => t.started > 0 && link('Trace', 'trace', { job, task: t.index })],
-    ], tasks) : empty('No task has been placed on a node.'),
+    ], tasks) : empty(tasksHidden ? 'The policy hides the tasks.' : 'No task has been placed on a node.'),
     pager('', 'job', params, next),
   ];
   return [
     heading(['Job ', el('span.name', job)],
+      link('Versions', 'spec', { name: job }),
       link('Log', 'log', { job }), link('Plots', 'plots', { job }), link('Traces', 'slow', { job })),
     panel({ source: 'job', params, render }),
     job && [
+      failurePanel(job),
+      specPanel(job),
       plotGrid(jobPlots(job, '15m').slice(0, 2)),
       processPanel({ job }, { title: 'Processes', rows: 10 }),
       logPanel({ job, since: '24h' }, { title: 'Latest log lines', rows: 10, every: 5 }),

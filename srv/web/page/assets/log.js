@@ -6,12 +6,20 @@ import { panel } from './panel.js';
 
 const tones = { warn: 'warn', error: 'bad', crit: 'bad', alert: 'bad', emerg: 'bad' };
 
+/** The log gives a task's standard error the level warn, whatever it says. */
+export function level(r) {
+  if (r.level === 'warn' && r.source.startsWith(`job:${r.job}/`)) {
+    return el('span.muted', { title: 'Standard error, or a warning from /dev/log or about the task' }, 'stderr');
+  }
+  return el('span.' + (tones[r.level] ?? 'muted'), r.level);
+}
+
 function line(r) {
   return el('li',
     el('time.muted', { datetime: r.time, title: r.time }, time(r.time, true)),
     el('span', nodeLink(r.node)),
     el('span.source', { title: r.source }, r.job ? link(r.source, 'job', { name: r.job }) : r.source),
-    el('span.' + (tones[r.level] ?? 'muted'), r.level),
+    level(r),
     el('span.message', r.message));
 }
 
@@ -39,12 +47,16 @@ export function logPanel(params, { title, rows, every = 0 }) {
 export function logView(given) {
   const params = { since: '1h', ...given };
   const spans = [['10m', '10 minutes'], ['1h', 'hour'], ['24h', 'day'], ['7d', 'week'], ['all', 'all that is kept']];
-  const levels = [['', 'any'], ...['info', 'notice', 'warn', 'error'].map(level => [level, level + ' or worse'])];
+  const levels = [
+    ['', 'any'], ['info', 'info or worse'], ['notice', 'notice or worse'], ['warn', 'warn or worse, and stderr'],
+    ['error', 'error or worse'],
+  ];
   return [
     heading('Log'),
     filters('log', params, [
       { name: 'grep', label: 'Message', hint: 'regular expression', wide: true },
       { name: 'job', label: 'Job' },
+      { name: 'task', label: 'Task' },
       { name: 'node', label: 'Node' },
       { name: 'user', label: 'User' },
       { name: 'level', label: 'Level', options: levels },

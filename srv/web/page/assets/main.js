@@ -1,6 +1,7 @@
 // Chooses the view from the address.
 
 import { session, storedToken } from './api.js';
+import { taskView } from './attempts.js';
 import { el, empty, fill, heading, keepingFocus, link, notice } from './dom.js';
 import { healthView } from './health.js';
 import { jobsView, jobView } from './jobs.js';
@@ -10,6 +11,7 @@ import { leaveView } from './panel.js';
 import { plotsView } from './plots.js';
 import { processesView } from './processes.js';
 import { endSession, handleSignIn, identify, isLink, signInView } from './signin.js';
+import { specView } from './spec.js';
 import { storageView } from './storage.js';
 import { slowView, traceView } from './traces.js';
 
@@ -20,6 +22,8 @@ const views = new Map([
   ['node', [nodeView, 'nodes']],
   ['jobs', [jobsView, 'jobs']],
   ['job', [jobView, 'jobs']],
+  ['task', [taskView, 'jobs']],
+  ['spec', [specView, 'jobs']],
   ['storage', [storageView, 'storage']],
   ['processes', [processesView, 'processes']],
   ['plots', [plotsView, 'plots']],

@@ -5,6 +5,7 @@ import {
   badge, el, empty, facts, filters, heading, jobLink, link, meter, nodeLink, notice, pager, table,
 } from './dom.js';
 import { bytes, count, plural, time } from './format.js';
+import { loadPanel } from './load.js';
 import { panel } from './panel.js';
 import { nodePlots, plotGrid } from './plots.js';
 import { processPanel } from './processes.js';
@@ -77,6 +78,7 @@ export function nodeView({ name = '' }) {
       link('Log', 'log', { node: name }), link('Plots', 'plots', { node: name }),
       link('Traces', 'slow', { node: name })),
     panel({ source: 'node', params: { name }, render }),
+    loadPanel(name),
     panel({ source: 'gpus', params: { name }, render: gpus, bare: true }),
     plotGrid(nodePlots(`{node=${quote(name)}}`, '15m').slice(0, 2)),
     processPanel({ node: name }, { title: 'Processes', rows: 20 }),

@@ -34,8 +34,9 @@ function visibleAfter(ms, signal) {
 /**
  * Reads /ui/SOURCE with params, and shows what render makes of the data. It reads again every `every` seconds, unless
  * that is 0. After a failure the last data stays, below the reason. fallback may add to the text of a failure.
+ * With `expected`, a refusal is no fault: it is shown as information, and takes the last data away.
  */
-export function panel({ title, aside, source, params = {}, render, every = 5, fallback, bare = false }) {
+export function panel({ title, aside, source, params = {}, render, every = 5, fallback, bare = false, expected }) {
   const problem = el('div', { role: 'status' });
   const body = el('div', empty('Loading…'));
   const section = el(bare ? 'section' : 'section.card', { 'aria-busy': 'true', 'data-source': source },
@@ -63,10 +64,12 @@ export function panel({ title, aside, source, params = {}, render, every = 5, fa
     if (error.kind === 'refused') dispatchEvent(new Event('refused'));
     if (failure === error.message) return;
     failure = error.message;
+    const refused = expected && error.kind === 'permission denied';
+    if (refused) shown = null;
     if (!shown) fill(body);
     const age = shown && el('span.muted', ` Shown is the answer of ${time(shownAt)} UTC.`);
     const sentence = /[.?]$/.test(failure) ? failure : failure + '.';
-    fill(problem, notice(error.kind === 'not found' ? 'info' : 'bad', sentence, age), fallback?.(error));
+    fill(problem, notice(refused || error.kind === 'not found' ? 'info' : 'bad', sentence, age), fallback?.(error));
   }
 
   (async () => {
