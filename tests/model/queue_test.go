@@ -125,6 +125,10 @@ func (q *queue) consume(node int, verb string) error {
 	defer unix.Close(fd)
 	text := make([]byte, 4096)
 	n, err := unix.Read(fd, text)
+	// A large message can take longer than a read waits, and the close would give it back each time.
+	for until := time.Now().Add(time.Second); err == unix.EAGAIN && time.Now().Before(until); {
+		n, err = unix.Read(fd, text)
+	}
 	if err == unix.EAGAIN || err == unix.EINTR {
 		return nil
 	} else if err != nil {
