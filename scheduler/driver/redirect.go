@@ -74,6 +74,9 @@ func (p *Process) redirect(root string, kept ...string) {
 	if warning := p.nestingWarning(); warning != "" && s.FromSbatch() { // its user reads no task's status
 		steps = append(steps, "{ echo "+shellQuote("sbatch: warning: "+warning)+" >&2 || true; }")
 	}
+	if s.FromSbatch() {
+		steps = append(steps, "export SLURM_TASK_PID=$$")
+	}
 	if len(kept) > 0 {
 		p.Command = slices.Concat([]string{"/usr/bin/env"}, kept, p.Command)
 	}

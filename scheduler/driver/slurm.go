@@ -81,7 +81,7 @@ func (p *Process) holdsNode() bool {
 func (p *Process) addSlurmEnv(env map[string]string, dir, root string) {
 	t := p.Task()
 	maps.DeleteFunc(env, func(name, _ string) bool {
-		return name == "DC_DIR" || strings.HasPrefix(name, "SLURM_STEP") ||
+		return name == "DC_DIR" || strings.HasPrefix(name, "SLURM_STEP") || name == "SLURM_LAUNCH_NODE_IPADDR" ||
 			slices.Contains([]string{"PMI_FD", "PMI_RANK", "PMI_SIZE", jobspec.NodesVariable, jobspec.GPUsVariable}, name)
 	})
 	if len(t.GPUs) > 0 {

@@ -85,8 +85,8 @@ func (e *Env) addInherited(env map[string]string, r *request) {
 	}
 }
 
-// limitRank puts the helper "limit" before a rank that needs other limits than it would inherit. They are not set in
-// this process, which has the pipes of all ranks.
+// limitRank puts the helper "limit" before a rank. That sets the limits which differ from those that the rank would
+// inherit, and the variable with its pid. The limits are not set in this process, which has the pipes of all ranks.
 func limitRank(cmd *exec.Cmd, limits map[string]string) {
 	var changes []string
 	for name, value := range limits {
@@ -94,7 +94,7 @@ func limitRank(cmd *exec.Cmd, limits map[string]string) {
 			changes = append(changes, name+"="+value)
 		}
 	}
-	if len(changes) > 0 && cmd.Err == nil {
+	if cmd.Err == nil {
 		cmd.Args = append(helperCommand("limit", strings.Join(changes, ","), cmd.Path), cmd.Args...)
 		cmd.Path = "/proc/self/exe"
 	}
@@ -107,8 +107,12 @@ func (e *Env) runLimited(limits, program string, command []string) error {
 	if err = cmp.Or(err, (&Env{Environ: strings.Split(limits, ",")}).setLimits()); err != nil {
 		return err
 	}
+	e.setenv(ownTaskPID())
 	return e.cannotExecute(command[0], unix.Exec(program, command, e.Environ))
 }
+
+// ownTaskPID is for the environment of the program that this process becomes.
+func ownTaskPID() string { return fmt.Sprint("SLURM_TASK_PID=", os.Getpid()) }
 
 // setLimits gives this process the limits that e has variables for.
 func (e *Env) setLimits() error {

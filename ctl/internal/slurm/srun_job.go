@@ -221,6 +221,7 @@ func (e *Env) runOnTerminal(mount, dir, nodes string, command []string) error {
 	}
 	e.Environ = nil
 	e.setenv(append(env, nodeListVariables(strings.Split(nodes, ","))...)...)
+	e.setenv(ownTaskPID())
 	command = n.Command // an image may have put its entrypoint first
 	program, err := exec.LookPath(command[0])
 	if err == nil || errors.Is(err, exec.ErrDot) {

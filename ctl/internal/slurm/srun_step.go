@@ -91,6 +91,9 @@ func (s *step) run(ctx context.Context, env []string) (int, error) {
 		}
 	}
 	defer signal.Stop(signals)
+	if address := s.launchAddress(ctx, mount); address != "" {
+		env = append(env, "SLURM_LAUNCH_NODE_IPADDR="+address)
+	}
 	launches := s.launches(env, mount)
 	s.bindGPUs(launches)
 	s.start(launches)
