@@ -1,6 +1,7 @@
 package fs
 
 import (
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -8,6 +9,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/internal/selfcall"
 	"missingos/fs/synth"
 	"missingos/srv/dc/span"
 )
@@ -152,6 +154,11 @@ func (t *tracer) identify(c *call, op *span.Op) {
 
 // endEntry is end for a request that gives the kernel a node under the name of c.
 func (t *tracer) endEntry(c *call, out *fuse.EntryOut, st fuse.Status) fuse.Status {
+	if st == fuse.OK && c.start != 0 && c.node == synth.RootID && strings.HasPrefix(c.name, selfcall.PagesName) {
+		t.names.learnPath(t.names.path(out.NodeId, ""), out) // the file keeps the name that its user knows
+		c.node, c.name = out.NodeId, ""
+		return t.end(c, st)
+	}
 	// The files of /dc/trace must be known when recording begins, or a reader of live would see its own reads.
 	if st == fuse.OK && (c.start != 0 || t.names.inTrace(c.node, c.name)) {
 		t.names.learn(c.node, c.name, out)

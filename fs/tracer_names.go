@@ -111,7 +111,10 @@ func (n *names) inTrace(dir uint64, name string) bool {
 
 // learn counts one lookup of the node in out, which is called name in dir.
 func (n *names) learn(dir uint64, name string, out *fuse.EntryOut) {
-	path := span.Path{Dir: n.file(dir), Name: name}
+	n.learnPath(span.Path{Dir: n.file(dir), Name: name}, out)
+}
+
+func (n *names) learnPath(path span.Path, out *fuse.EntryOut) {
 	s := n.shard(out.NodeId)
 	s.mu.Lock()
 	node, known := s.nodes[out.NodeId]

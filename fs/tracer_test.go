@@ -155,6 +155,36 @@ func TestARecordedPathDoesNotFollowLaterRenames(t *testing.T) {
 	}
 }
 
+// sameFile is a tree in which every name is node 12.
+type sameFile struct{ fuse.RawFileSystem }
+
+func (sameFile) Lookup(_ <-chan struct{}, _ *fuse.InHeader, _ string, out *fuse.EntryOut) fuse.Status {
+	*out = *entryOf(12, unix.S_IFREG, 1)
+	return fuse.OK
+}
+
+func TestAFileKeepsItsNameWhenItsPagesAreDropped(t *testing.T) {
+	spans := span.NewRecorder()
+	spans.SetSlow(1 << 62)
+	spans.SetOn(true)
+	w := spans.Watch(10, func(*span.Op) bool { return true })
+	tree := newTracer(sameFile{fuse.NewDefaultRawFileSystem()}, spans, synth.NewDoor(1, nil), nil)
+	byNumber := func() { tree.Lookup(nil, &fuse.InHeader{NodeId: synth.RootID}, ".dc-pages-12", &fuse.EntryOut{}) }
+	byNumber()
+	tree.Lookup(nil, &fuse.InHeader{NodeId: DataRoot}, "f", &fuse.EntryOut{})
+	byNumber()
+	tree.Forget(12, 2)
+	tree.GetAttr(nil, &fuse.GetAttrIn{InHeader: fuse.InHeader{NodeId: 12}}, &fuse.AttrOut{})
+	var paths []string
+	ops, _ := w.Take(nil)
+	for _, op := range ops {
+		paths = append(paths, op.Path.String())
+	}
+	if got, want := strings.Join(paths, " "), "/dc/data/#12 /dc/data/f /dc/data/f /dc/data/f"; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
 // numbering is a tree in which a lookup gives the node after its directory.
 type numbering struct{ fuse.RawFileSystem }
 

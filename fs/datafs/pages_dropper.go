@@ -22,7 +22,8 @@ import (
 //
 // FUSE's notification for that would be plainer, and can make the daemon unkillable. Dropping waits, deaf to signals, for pages that are being read. If the daemon
 // is killed then, those reads end only when /dev/fuse is closed, and the waiting thread keeps it open. So it is done by a thread with a table of
-// descriptors of its own, which does not have /dev/fuse. That thread alone finds files by their numbers, under pagesName.
+// descriptors of its own, which does not have /dev/fuse. That thread alone finds files by their numbers, under
+// selfcall.PagesName.
 type pageDropper struct {
 	mountthread.Thread
 	root string // where the connection is mounted
@@ -44,8 +45,6 @@ func (f *FS) CallsMount() bool {
 	return f.pages.Busy() || !f.guest && f.walker.Busy() || f.kernel.HasWaiters()
 }
 
-const pagesName = ".dc-pages-"
-
 // startThread starts t, which ends with ctx.
 func (f *FS) startThread(ctx context.Context, t *mountthread.Thread) {
 	t.Start(ctx, mountthread.Config{Shim: f.cfg.Shim, Door: f.door, Log: f.cfg.Log, Done: &f.done})
@@ -55,7 +54,7 @@ func (f *FS) startThread(ctx context.Context, t *mountthread.Thread) {
 func (f *FS) LookupDropped(
 	cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut,
 ) (_ fuse.Status, answered bool) {
-	number, answered := strings.CutPrefix(name, pagesName)
+	number, answered := strings.CutPrefix(name, selfcall.PagesName)
 	ino, err := strconv.ParseUint(number, 10, 64)
 	if !answered || err != nil || !f.pages.Is(h.Pid) {
 		return fuse.ENOENT, answered
@@ -109,7 +108,7 @@ func (f *FS) dropPagesOf(ctx context.Context, ino file.Ino, wake ...int) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(p.life, cancel)()
-	name := strconv.AppendUint([]byte(pagesName), uint64(ino), 10)
+	name := strconv.AppendUint([]byte(selfcall.PagesName), uint64(ino), 10)
 	err := p.Open(ctx, selfcall.Call{Dir: []byte(p.root), Name: name, Wake: wake})
 	// A daemon that is not root cannot open what its user may not read: there the kernel's own check has to do.
 	if errors.Is(err, unix.EACCES) && os.Geteuid() != 0 {

@@ -26,6 +26,9 @@ import (
 // Argument, as the last one of dc-shim, makes it run [Main].
 const Argument = "open-in-mount"
 
+// PagesName and a number name that file of /dc/data in the root of a mount, but only for the daemon's own calls.
+const PagesName = ".dc-pages-"
+
 const (
 	daemonFD = 3
 	exitWait = 200 * time.Millisecond
