@@ -39,7 +39,7 @@ func clusterCommands() []*Command {
 			Noun: "why", Args: "[N]",
 			Short:   "explain your last error (or the last N errors) from a file under /dc",
 			Long:    "With plain tools: head -n 1 /dc/.dc/errors",
-			Example: "cat /dc/kv/nosuch/row || dcctl why",
+			Example: "rmdir /dc/kv/users || dcctl why",
 			Run:     runWhy,
 		},
 		{
@@ -202,7 +202,13 @@ func runWhy(_ context.Context, env *Env, _ any, args []string) error {
 		if n--; n < 0 {
 			break
 		}
-		fmt.Fprint(env.Stdout, line)
+		line = strings.TrimSuffix(line, "\n")
+		if err := printLine(env, line, errorObject(line)); err != nil {
+			return err
+		}
+	}
+	if len(b) == 0 && writesToTerminal(env.Stderr) {
+		fmt.Fprintln(env.Stderr, "dcctl: this node has no error of yours; a name that does not exist leaves none")
 	}
 	return nil
 }

@@ -27,7 +27,7 @@ func completionCommand() *Command {
 		Short: "print a script that completes commands, flags and names in a shell",
 		Long: "The packages and `make install` install both scripts. " +
 			"Otherwise load one from your shell's startup file; in zsh, after compinit.",
-		Example: "source <(dcctl completion bash)",
+		Example: "source <(dcctl completion bash)", onlyText: true,
 		Flags: func(fs *flag.FlagSet) any {
 			return fs.String("names", "", "print the names of a `kind`, as the scripts do: JOB, NODE, TABLE or TOPIC")
 		},

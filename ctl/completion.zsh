@@ -17,6 +17,7 @@ _dcctl() {
 		case $is_value$word in
 		--) choices=() kind=; break ;;
 		--dir | --mount) is_value=1 flag=$word ;;
+		--dir=* | --mount=*) cluster+=("${(Q)word}") ;;
 		-* | help) ;;
 		*)
 			if [[ -n $is_value ]]; then

@@ -47,6 +47,7 @@ func TestBashCompletes(t *testing.T) {
 		"job run ":                 "",
 		"job logs J":               "JOB-of-3",
 		"--dir d topic lag T":      "TOPIC-of-5",
+		"--dir = d topic lag T":    "TOPIC-of-5",
 		"kv top --json x":          `x\$\(id\)`,
 		"job logs web ":            "",
 		"lock run name -- ls --js": "",

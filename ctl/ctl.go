@@ -48,6 +48,8 @@ type Command struct {
 	Run func(ctx context.Context, env *Env, opts any, args []string) error
 
 	keepDashes bool // flags may follow arguments, and Run gets the -- that stands before another command
+	// onlyText refuses --json after the verb. Before the noun it is ignored, since an alias may put it there.
+	onlyText bool
 }
 
 // Name is how the command is typed.
@@ -119,7 +121,11 @@ func Main(ctx context.Context, env *Env, args []string) int {
 	if i := slices.Index(rest, "--"); i >= 0 && cmd.keepDashes {
 		rest, command = rest[:i], rest[i:]
 	}
+	wasJSON := env.JSON
 	rest, err = parse(fs, rest, cmd.passThrough() && !cmd.keepDashes)
+	if err == nil && cmd.onlyText && env.JSON && !wasJSON {
+		err = fmt.Errorf("%s has no JSON; leave out --json", cmd.Name())
+	}
 	rest = append(rest, command...)
 	if errors.Is(err, flag.ErrHelp) {
 		writeCommand(env.Stdout, cmd)
@@ -197,7 +203,7 @@ func unknown(env *Env, args []string) int {
 	if len(args) > 1 && (args[1] == "-h" || args[1] == "--help" || args[1] == "help") {
 		return report(env, nil, help(env, args[:1]))
 	}
-	if len(suggestCommands(args)) > 0 {
+	if len(suggestCommands(args)) > 0 || plainWay(args) != "" {
 		return report(env, nil, noSuchCommand(args))
 	}
 	fmt.Fprintf(env.Stderr, "dcctl: %s needs one of:\n", args[0])

@@ -30,6 +30,9 @@ func help(env *Env, args []string) error {
 		}
 		return writeManPages(args[1])
 	}
+	if len(args) > 0 && args[0] == "--json" {
+		return usagef("help has no JSON; leave out --json")
+	}
 	if len(args) == 0 {
 		writeOverview(env.Stdout)
 		return nil

@@ -60,7 +60,8 @@ const globalHelp = `Flags of every command:
                      (default: $DC_DIR, /var/lib/dc or ./.dc-local)
   --mount DIRECTORY  where /dc is mounted
                      (default: $DC_MOUNT, the node's mount or /dc)
-  --json             print JSON instead of a table
+  --json             print JSON, usually an object on each line; what a file, a
+                     taken message or another program gives stays unchanged
 
 Exit status: 0 done, 1 failed, 2 wrong usage. A command's help lists any others.
 Most commands only read and write files under /dc. Their help shows how to do

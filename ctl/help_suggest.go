@@ -5,11 +5,39 @@ import (
 	"strings"
 )
 
+// plainWays has what to type in place of verbs that people expect, and that plain tools make needless.
+var plainWays = []struct{ noun, verbs, command string }{
+	{"job", "rm remove delete", "rmdir /dc/jobs/JOB, after dcctl job stop JOB"},
+	{"job", "status describe inspect", "cat /dc/jobs/JOB/status /dc/jobs/JOB/why"},
+	{"job", "submit create apply update", "dcctl job run FILE"},
+	{"kv", "get read", "cat /dc/kv/TABLE/KEY"},
+	{"kv", "put set write", "echo VALUE > /dc/kv/TABLE/KEY"},
+	{"kv", "create", "mkdir /dc/kv/TABLE"},
+	{"kv", "rm remove del delete", "rm /dc/kv/TABLE/KEY"},
+	{"kv", "drop", "echo drop > /dc/kv/TABLE/.dc/ctl"},
+	{"topic", "create", "mkdir /dc/topics/TOPIC"},
+	{"topic", "rm remove delete drop", "echo drop > /dc/topics/TOPIC/.dc/ctl"},
+	{"topic", "produce send", "dcctl topic publish TOPIC MESSAGE"},
+	{"topic", "consume subscribe", "dcctl topic take TOPIC GROUP, after mkdir /dc/topics/TOPIC/groups/GROUP"},
+}
+
+func plainWay(args []string) string {
+	for _, way := range plainWays {
+		if len(args) > 1 && way.noun == args[0] && slices.Contains(strings.Fields(way.verbs), args[1]) {
+			return way.command
+		}
+	}
+	return ""
+}
+
 // noSuchCommand is the error for arguments that name no command. If the first is a noun, there must be a second.
 func noSuchCommand(args []string) error {
 	typed, list := args[0], "dcctl help"
 	if len(commandsOf(args[0])) > 0 {
 		typed, list = args[0]+" "+args[1], "dcctl help "+args[0]
+	}
+	if way := plainWay(args); way != "" {
+		return usagef("there is no command %q; use:\n  %s\n`%s` lists the commands.", typed, way, list)
 	}
 	names := suggestCommands(args)
 	if len(names) == 0 {

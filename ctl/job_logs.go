@@ -12,7 +12,7 @@ func jobLogs() *Command {
 	return &Command{
 		Noun: "job", Verb: "logs", Args: "JOB [TASK]", Short: "print the output of a job's tasks",
 		Long: "Without TASK, prints the output of all tasks, with the task's number before each line. With TASK, " +
-			"prints that task's standard output and standard error unchanged.\n" +
+			"prints that task's standard output and standard error unchanged, also with --json.\n" +
 			"With plain tools: tail -f /dc/jobs/JOB/log, or /dc/jobs/JOB/tasks/TASK/stdout and stderr",
 		Example: "dcctl job logs -f web\ndcctl job logs count 0",
 		Flags: func(fs *flag.FlagSet) any {
@@ -33,6 +33,8 @@ func runJobLogs(ctx context.Context, env *Env, follow any, args []string) error 
 	l := &logs{env: env, dir: dir, names: []string{"log"}}
 	if len(args) == 2 {
 		l.dir, l.names = dir+"/tasks/"+args[1], []string{"stdout", "stderr"}
+	} else if env.JSON {
+		l.env = env.withStreams(nil, &jsonLines[logJSON]{to: env.Stdout, object: logObject})
 	}
 	defer l.close()
 	if !*follow.(*bool) {

@@ -2,6 +2,7 @@ package ctl
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -73,7 +74,8 @@ func runJobPlan(ctx context.Context, env *Env, _ any, args []string) error {
 		if strings.HasPrefix(line, warningPrefix) {
 			fmt.Fprint(env.Stderr, "dcctl: ", line)
 		} else {
-			fmt.Fprint(env.Stdout, line)
+			line = strings.TrimSuffix(line, "\n")
+			err = cmp.Or(err, printLine(env, line, planObject(line)))
 		}
 	}
 	return err

@@ -62,6 +62,9 @@ func onRanges(verb, words, example, short, long string) *Command {
 			if err := until(ctx, tell); err != nil {
 				return err
 			}
+			if env.JSON {
+				return env.printTable(filepath.Join("kv", args[0], ".dc/top"))
+			}
 			return env.copyOut(filepath.Join("kv", args[0], ".dc/ranges"))
 		},
 	}

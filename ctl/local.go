@@ -90,15 +90,7 @@ func localCommands() []*Command {
 				if err != nil {
 					return err
 				}
-				t := tabwriter.NewWriter(env.Stdout, 0, 8, 2, ' ', 0)
-				for _, n := range c.List() {
-					pid := "-"
-					if n.PID != 0 {
-						pid = strconv.Itoa(n.PID)
-					}
-					fmt.Fprintf(t, "n%d\t%s\t%s\t%s\t%s\n", n.N, pid, n.Address, n.Mount, n.Log)
-				}
-				return t.Flush()
+				return printLocalNodes(env, c.List())
 			},
 		},
 		localWebCommand(),
@@ -108,6 +100,26 @@ func localCommands() []*Command {
 		number("pause", "pause a local node's daemon with SIGSTOP", func(_ context.Context, c *local.Cluster, n int) error { return c.Pause(n) }),
 		number("resume", "resume a paused daemon", func(_ context.Context, c *local.Cluster, n int) error { return c.Resume(n) }),
 	}
+}
+
+// printLocalNodes prints a line for each node, without a heading. One that does not run has no pid.
+func printLocalNodes(env *Env, nodes []local.NodeInfo) error {
+	t := &table{columns: []string{"node", "pid", "address", "mount", "log"}}
+	for _, n := range nodes {
+		pid := "-"
+		if n.PID != 0 {
+			pid = strconv.Itoa(n.PID)
+		}
+		t.rows = append(t.rows, []string{fmt.Sprint("n", n.N), pid, n.Address, n.Mount, n.Log})
+	}
+	if env.JSON {
+		return t.print(env.Stdout, true)
+	}
+	aligned := tabwriter.NewWriter(env.Stdout, 0, 8, 2, ' ', 0)
+	for _, row := range t.rows {
+		fmt.Fprintln(aligned, strings.Join(row, "\t"))
+	}
+	return aligned.Flush()
 }
 
 // LocalCluster opens the local cluster that env names; nodes is for making one. Tests and benchmarks use it too.

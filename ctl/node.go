@@ -132,10 +132,13 @@ func waitEmpty(ctx context.Context, env *Env, name string, decommission bool) er
 			stuck.update(ctx, env, n.Blocks)
 		}
 		if !retry.Sleep(ctx, emptyEvery) {
-			for _, l := range append(left, reasonsFor(st, name)...) {
-				fmt.Fprintln(env.Stdout, l)
+			left = append(left, reasonsFor(st, name)...)
+			for l := range strings.Lines(stuck.reasons) {
+				left = append(left, strings.TrimSuffix(l, "\n"))
 			}
-			fmt.Fprint(env.Stdout, stuck.reasons)
+			for _, l := range left {
+				_ = printLine(env, l, textJSON{l}) // the status says that the wait has failed
+			}
 			return exitError(3)
 		}
 	}

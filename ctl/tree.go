@@ -107,6 +107,9 @@ func lockCommands() []*Command {
 				if len(args) > 0 {
 					return usagef("lock ls takes no arguments")
 				}
+				if env.JSON {
+					env = env.withStreams(nil, &jsonLines[lockJSON]{to: env.Stdout, object: lockObject})
+				}
 				return env.copyOut("lock/.dc/locks")
 			},
 		},
@@ -206,7 +209,9 @@ func listCommand(noun, tree, short, args, plain string) *Command {
 			for {
 				names, err := f.Readdirnames(1024)
 				for _, n := range names {
-					fmt.Fprintln(env.Stdout, n)
+					if err := printLine(env, n, nameJSON{n}); err != nil {
+						return err
+					}
 				}
 				if err != nil {
 					if errors.Is(err, io.EOF) {

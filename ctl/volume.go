@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+
+	"missingos/srv/dc/pathname"
 )
 
 func volumeCommands() []*Command {
@@ -142,14 +144,18 @@ func removeVolumes(_ context.Context, env *Env, _ any, args []string) error {
 	if len(args) == 0 {
 		return usagef("name a volume; see `dcctl volume ls`")
 	}
-	ctl, err := env.inTree("jobs/.dc/volumes.ctl")
+	mount, err := env.mount()
 	if err != nil {
 		return err
 	}
+	ctl := mount + "/jobs/.dc/volumes.ctl"
 	removed := &table{columns: []string{"removed"}}
 	for _, name := range args {
 		if listed, err := url.PathUnescape(name); err == nil {
 			name = listed
+		}
+		if rest, ok := pathname.Below(mount+"/data", name); ok && path.IsAbs(name) {
+			name = "/dc/data/" + rest // as the other verbs take it
 		}
 		if err = os.WriteFile(ctl, []byte("rm "+url.PathEscape(path.Clean(name))+"\n"), 0); err != nil {
 			break
