@@ -41,6 +41,7 @@ func TestExitStatuses(t *testing.T) {
 		{"noun only", []string{"job"}, ExitUsage, "needs one of"},
 		{"unknown noun", []string{"jib"}, ExitUsage, "there is no"},
 		{"unknown verb", []string{"job", "dance"}, ExitUsage, "needs one of"},
+		{"verb of plain tools", []string{"kv", "get", "t", "k"}, ExitUsage, "cat /dc/kv/TABLE/KEY"},
 		{"unknown flag", []string{"kv", "scan", "--nosuch", "t"}, ExitUsage, "nosuch"},
 		{"missing argument", []string{"kv", "scan"}, ExitUsage, "needs one table"},
 		{"days in a flag", []string{"--dir", m, "node", "token", "--ttl", "1d12h"}, ExitFailed, "no node runs"},

@@ -29,18 +29,7 @@ func (s *Server) change(
 
 // cannot is the error of a directory that lacks an operation.
 func cannot(ctx context.Context, op string, d Dir, name, why string) error {
-	return dc.Errorf(dc.NotOwner, op, pathIn(ctx, d, name), "%s", why)
-}
-
-// removalAdvice is for somebody who has tried rm -r.
-func removalAdvice(d Dir) string {
-	switch room(d.Key()) {
-	case "jobs":
-		return "; to remove a job, write stop to its ctl, and use rmdir on its directory"
-	case "topics":
-		return "; rmdir removes a topic or a consumer group with all that it holds"
-	}
-	return ""
+	return dc.Errorf(dc.NotOwner, op, pathIn(ctx, d, name), "%s%s", why, advice(op, d))
 }
 
 // Mkdir implements fuse.RawFileSystem.
@@ -74,7 +63,7 @@ func (s *Server) Unlink(cancel <-chan struct{}, h *fuse.InHeader, name string) f
 	return s.change(cancel, h, "unlink", name, func(ctx context.Context, d Dir, _ target) error {
 		u, ok := d.(Unlinker)
 		if !ok {
-			return cannot(ctx, "unlink", d, name, "files cannot be removed here"+removalAdvice(d))
+			return cannot(ctx, "unlink", d, name, "files cannot be removed here")
 		}
 		return u.Unlink(ctx, name)
 	})
@@ -85,7 +74,7 @@ func (s *Server) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string) fu
 	return s.change(cancel, h, "rmdir", name, func(ctx context.Context, d Dir, _ target) error {
 		r, ok := d.(Rmdirer)
 		if !ok {
-			return cannot(ctx, "rmdir", d, name, "directories cannot be removed here"+removalAdvice(d))
+			return cannot(ctx, "rmdir", d, name, "directories cannot be removed here")
 		}
 		inside := func(c *creation) bool { return c.dirName == name }
 		if err := s.awaitCreations(ctx, inside); err != nil {

@@ -24,9 +24,10 @@ var (
 	wideEnvForm = lazyregexp.New(`^([A-Za-z_][A-Za-z0-9_.-]*|BASH_FUNC_[!-<>-~]+)$`)
 
 	checkLabel    = matching(`^[A-Za-z_][A-Za-z0-9_./-]*$`, "a label")
-	checkPortName = matching(`^[a-z][a-z0-9_]*$`, "the name of a port: lowercase letters, digits and underscores")
-	checkURLPath  = matching(`^/[!-~]*$`, "a path such as /healthz")
-	checkScript   = matching(`^#!`, "a script: it must begin with #!")
+	checkPortName = matching(`^[a-z][a-z0-9_]*$`,
+		"the name of a port: lowercase letters, digits and underscores, such as http after `ports: {http: 8080}`")
+	checkURLPath = matching(`^/[!-~]*$`, "a path such as /healthz")
+	checkScript  = matching(`^#!`, "a script: it must begin with #!")
 )
 
 func matching(pattern, what string) func(string) error {
@@ -49,7 +50,7 @@ func checkName(v string) error { return jobname.Check(v) }
 
 func checkDataPath(v string) error {
 	if !strings.HasPrefix(v, DataPath) || !strings.HasPrefix(path.Clean(v), DataPath) {
-		return fmt.Errorf("%q is not in %s; copy it there", v, DataPath)
+		return fmt.Errorf("%q is not in %s; copy it there, and name it so wherever /dc is mounted", v, DataPath)
 	}
 	return nil
 }

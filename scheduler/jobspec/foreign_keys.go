@@ -23,8 +23,8 @@ var ourKeys = map[string]string{
 }
 
 const (
-	ofKubernetes = "this is a key of Kubernetes; a spec has no nesting, and begins like `name: web`, `type: service`, " +
-		"`image: nginx`"
+	ofKubernetes = "this is a key of Kubernetes; a spec describes one program, and begins like `name: web`, " +
+		"`type: service`, `image: nginx`"
 	ofNomad = "this is a key of Nomad; a spec has no groups, and one task's keys stand at its top"
 )
 

@@ -23,7 +23,8 @@ func AlwaysRefused(lines []byte) bool {
 		return p.scriptLines(text) != nil || p.objection != nil
 	}
 	var doc yaml.Node
-	if err := yaml.Unmarshal(plainEscapes(text), &doc); err != nil {
+	plain := plainEscapes(text)
+	if err := yaml.Unmarshal(plain, &doc); err != nil {
 		return misplacedToken.MatchString(err.Error())
 	} else if len(doc.Content) == 0 {
 		return false
@@ -36,9 +37,14 @@ func AlwaysRefused(lines []byte) bool {
 	case explicitKey.Match(text):
 		return false
 	}
-	doc = yaml.Node{}
+	if !bytes.Equal(plain, text) { // only JSON is read with its escapes replaced
+		doc = yaml.Node{}
+		if yaml.Unmarshal(text, &doc) != nil {
+			return false
+		}
+	}
 	p := newParser(text, mode{submitted: true})
-	return yaml.Unmarshal(text, &doc) == nil && (p.unfinished("", doc.Content[0]) != nil || p.objection != nil)
+	return p.unfinished("", doc.Content[0]) != nil || p.objection != nil
 }
 
 var (
