@@ -47,7 +47,8 @@ const (
 
 var expectations = slices.Concat(exceptions, visibleErrors)
 
-// exceptions are wrong answers that the kernel or a released rule forces. The manual lists them in docs/man/dc.md.
+// exceptions are wrong answers that the kernel or a released rule forces. The manual lists them in
+// docs/man/dc-corner-cases.md.
 var exceptions = []expectation{
 	allow(wrong, asOnProc, "read", sizeZero, `(gnu|busybox)-tar|rsync|node-copy`, every),
 	allow(wrong, "kernel: a private mapping succeeds without a request, and the tool believes its size 0",
