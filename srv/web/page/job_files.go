@@ -5,6 +5,7 @@ import (
 	"net/url"
 	"strings"
 
+	"missingos/srv/dc"
 	"missingos/srv/dc/work"
 )
 
@@ -26,7 +27,13 @@ func (p *page) jobWithFile(ctx context.Context, q url.Values, file string) (*wor
 	if err != nil {
 		return nil, explainJobs(err)
 	}
-	for _, path := range []string{"jobs/" + j.Name, jobFile(j, file)} {
+	dir := "jobs/" + j.Name
+	if who, _ := dc.PrincipalOf(ctx); p.Authorize != nil { // its refusal names the rule, and is audited
+		if err := p.Authorize(who, dc.VerbRead, dir); err != nil {
+			return nil, err
+		}
+	}
+	for _, path := range []string{dir, jobFile(j, file)} {
 		if !p.mayRead(ctx, path) {
 			return nil, errHidden(path)
 		}
