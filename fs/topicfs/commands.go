@@ -6,6 +6,7 @@ import (
 
 	"missingos/fs/internal/lines"
 	"missingos/fs/synth"
+	"missingos/srv/dc"
 	"missingos/srv/dc/handover"
 	"missingos/srv/dc/message"
 )
@@ -23,7 +24,8 @@ func openCommands(ctx context.Context, key string, g lines.Grammar, b batcher, s
 		_, err := b.commitAll(ctx, text, true)
 		return err
 	}
-	spec := lines.Spec{Grammar: g, Run: run, MaxBytes: message.MaxJSONBytes}
+	maxBytes := message.JSON.MaxContentBytes(max(b.limitBytes, dc.MaxValueBytes))
+	spec := lines.Spec{Grammar: g, Run: run, MaxBytes: maxBytes}
 	return commandWriter{synth.NewLines(ctx, key, spec, saved.Lines)}
 }
 

@@ -98,8 +98,12 @@ func (w *frameWriter) Write(ctx context.Context, data []byte, off int64) (int, e
 	if err := w.takeFailure(); err != nil {
 		return 0, err
 	}
-	if err := w.split.repeated(data); err != nil {
+	abandoned, err := w.split.check(data)
+	if err != nil {
 		return 0, err
+	}
+	if abandoned {
+		w.tail, w.short = nil, 0
 	}
 	if w.framing == message.Length && len(w.tail) == 0 && isText(data) {
 		if w.refused { // it may be the message whose length was refused

@@ -1,7 +1,9 @@
 package topicfs_test
 
 import (
+	"encoding/base64"
 	"errors"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
@@ -43,7 +45,42 @@ func TestTheRestOfARefusedWriteIsNoMessage(t *testing.T) {
 	if _, err := f.WriteString("next\n"); err != nil {
 		t.Error(err)
 	}
+	// A buffered writer sends the rest again at each flush.
+	line := strings.Repeat("y", 1_049_000) + "\n"
+	n, _ := f.WriteString(line)
+	for range 2 {
+		if _, err := f.WriteString(line[n:]); !errors.Is(err, syscall.EFBIG) {
+			t.Errorf("the rest after %d bytes: got %v, want EFBIG", n, err)
+		}
+	}
 	m.expect(t, `head -c 100 t/log`, `next`)
+}
+
+func TestTheStartOfAFailedLineIsNoPartOfTheNext(t *testing.T) {
+	m := members(t, 1)[0]
+	m.expect(t, `mkdir t; printf 'max-message-bytes 8M\nquota bytes 1M\n' > t/.dc/ctl`, ``)
+	f, err := os.OpenFile(filepath.Join(m.dir, "t/log"), os.O_WRONLY|os.O_APPEND, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	noise := make([]byte, 2_500_000)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(noise) // it never fails
+	if _, err := f.WriteString(base64.StdEncoding.EncodeToString(noise) + "\n"); !errors.Is(err, syscall.EDQUOT) {
+		t.Errorf("got %v, want EDQUOT", err)
+	}
+	m.expect(t, `echo quota bytes 1G > t/.dc/ctl`, ``)
+	if _, err := f.WriteString("next\n"); err != nil {
+		t.Error(err)
+	}
+	m.expect(t, `head -c 100 t/log`, `next`)
+}
+
+func TestTheLargestLineOfTakeCanBeWrittenToAck(t *testing.T) {
+	m := members(t, 1)[0]
+	m.expect(t, `mkdir t t/groups/g; echo max-message-bytes 8M > t/.dc/ctl
+		(head -c 8M /dev/zero | tr '\0' z; echo) >> t/log
+		sed 1q t/groups/g/take | cat > t/groups/g/ack; cat t/groups/g/lag`, `0`)
 }
 
 func TestATopicCanGiveTheTimestamps(t *testing.T) {

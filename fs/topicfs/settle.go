@@ -37,7 +37,7 @@ func (f settleFile) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
 		return nil, err
 	}
 	// A line may be as long as any of `take`.
-	ids := batcher{framing: message.JSON, most: dc.MaxTopicTake, commit: f.settle}
+	ids := batcher{framing: message.JSON, most: dc.MaxTopicTake, commit: f.settle, limitBytes: dc.MaxTopicMessageBytes}
 	return openCommands(ctx, f.Key(), f, ids, saved), nil
 }
 

@@ -44,6 +44,8 @@ type term struct {
 
 	staging   *semaphore.Weighted // held while the group's staged pieces are in use
 	unstaging bell
+	// publishing is taken before staging, so that the leader's own commands wait behind at most two publishes.
+	publishing *semaphore.Weighted
 
 	timers, garbage, tending bell
 	noDraftUntil             time.Time // of the goroutine that tends
@@ -87,7 +89,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 		timers: newBell(), garbage: newBell(), tending: newBell(), dirs: shortlease.NewDirs(r, ctx.Done(), nil),
 		untended: map[uint64]time.Time{}, couriers: map[dc.GroupID]*courier{}, dealers: map[uint64]map[string]*dealer{}, listeners: map[any]map[bell]bool{},
 	}
-	t.staging, t.unstaging = semaphore.NewWeighted(1), newBell()
+	t.staging, t.publishing, t.unstaging = semaphore.NewWeighted(1), semaphore.NewWeighted(1), newBell()
 	t.gate = gate.New(gate.Config{Replica: r, Ended: t.over, Dirs: t.dirs, Values: &t.ends, Barrier: t.barrier})
 	t.start(t.gate.Run)
 	end := s.leaders.Begin(r.Group(), t) // from here on t hears of events; what was before is read by takeOver
