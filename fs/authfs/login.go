@@ -25,7 +25,7 @@ const loginUsage = `# dcctl login and dcctl logout use this file. Write one requ
 
 func (t *tree) loginFile() synth.File {
 	return synth.Clone("auth/login", synth.CloneSpec{
-		Usage: loginUsage, Max: dc.MaxCtlBytes, AsOpener: true,
+		Usage: loginUsage, Max: dc.MaxCtlBytes, AsOpener: true, Screen: screenLogin,
 		Commit: func(ctx context.Context, request []byte) (synth.Source, error) {
 			answer, err := t.answerLogin(ctx, request)
 			if err != nil {
@@ -81,7 +81,21 @@ func (t *tree) answerLogin(ctx context.Context, request []byte) ([]byte, error) 
 	case len(words) >= 2 && words[0] == "statement":
 		return t.statement(localUID(p), words[1], words[2:])
 	}
-	return nil, dc.Errorf(dc.Invalid, "", "", "expected `statement USER`, a signed statement, `oidc`, `web` or `logout`")
+	return nil, notALogin()
+}
+
+func notALogin() error {
+	return dc.Errorf(dc.Invalid, "", "", "expected `statement USER`, a signed statement, `oidc`, `web` or `logout`")
+}
+
+// screenLogin looks only at the first word, since a signed statement is followed by its signature.
+func screenLogin(_ context.Context, lines []byte) error {
+	words, err := strict.Words(lines)
+	if bytes.HasPrefix(lines, []byte("{")) || err != nil || len(words) == 0 ||
+		slices.Contains([]string{"logout", "web", "oidc", "statement"}, words[0]) {
+		return nil
+	}
+	return dc.Wrap(notALogin(), "login", "")
 }
 
 func (t *tree) statement(uid uint32, user string, options []string) (_ []byte, err error) {

@@ -2,6 +2,7 @@ package jobfs
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 
 	"missingos/srv/dc"
@@ -27,4 +28,13 @@ func parseExec(request []byte) (e *work.Exec, framed bool, err error) {
 		err = dc.Errorf(dc.Invalid, "", "", `no "command"`)
 	}
 	return &work.Exec{Command: r.Command, Stdin: r.Stdin.Value}, true, dc.Wrap(err, "exec", "")
+}
+
+// screenExec refuses only what stays JSON whatever follows. Any other text is a command for the shell.
+func screenExec(_ context.Context, lines []byte) error {
+	if !bytes.HasPrefix(bytes.TrimSpace(lines), []byte(`{"`)) {
+		return nil
+	}
+	_, _, err := parseExec(lines)
+	return strict.OnlyFinal(err)
 }

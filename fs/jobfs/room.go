@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"missingos/fs/synth"
+	"missingos/scheduler/jobspec"
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/handover"
@@ -133,6 +134,15 @@ func (r *room) Rmdir(ctx context.Context, name string) error {
 func (r *room) planning() synth.CloneSpec {
 	return synth.CloneSpec{
 		Usage: "# Write a job and read back where it would run now, without running it.\n",
+		Screen: func(ctx context.Context, lines []byte) error {
+			if !jobspec.AlwaysRefused(lines) {
+				return nil
+			}
+			if _, err := r.jobs.Plan(ctx, lines); dc.KindOf(err) == dc.Invalid {
+				return err
+			}
+			return nil
+		},
 		Commit: func(ctx context.Context, spec []byte) (synth.Source, error) {
 			plan, err := r.jobs.Plan(ctx, spec)
 			return synth.Bytes([]byte(plan)), err

@@ -36,7 +36,9 @@ func (j *job) findTask(ctx context.Context, k string, index uint32) (synth.Node,
 	return synth.Static(k, append(children, []synth.Named{
 		{Name: "ctl", Node: synth.Ctl(k+"/ctl", synth.CtlSpec{Attr: j.owned(0o644), Commands: j.taskVerbs(&index)})},
 		{Name: "env", Node: t.sight(k+"/env", work.Look_ENV)},
-		{Name: "exec", Node: synth.Clone(k+"/exec", synth.CloneSpec{Attr: j.owned(0o600), Usage: execUsage, Max: maxExecBytes, Commit: t.exec})},
+		{Name: "exec", Node: synth.Clone(k+"/exec", synth.CloneSpec{
+			Attr: j.owned(0o600), Usage: execUsage, Max: maxExecBytes, Screen: screenExec, Commit: t.exec,
+		})},
 		{Name: "exit", Node: t.line(k+"/exit", func(t *work.Task, _ string) any { return exitOf(t) })},
 		{Name: "files", Node: workDir{workFile{t, k + "/files", ""}}},
 		{Name: "node", Node: t.line(k+"/node", func(_ *work.Task, node string) any { return node })},

@@ -16,6 +16,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/handover"
 	"missingos/srv/dc/span"
+	"missingos/srv/dc/strict"
 	"missingos/srv/dc/units"
 	"missingos/srv/trace"
 )
@@ -49,6 +50,10 @@ func slowFile(s *trace.Service, name string, asJSON bool) synth.Node {
 func slowQuery(s *trace.Service, mount string) synth.Node {
 	return synth.Clone(key+"/.dc/slow", synth.CloneSpec{
 		Empty: true, Ends: true, Question: true, Max: trace.MaxFilterBytes,
+		Screen: func(_ context.Context, lines []byte) error {
+			_, err := trace.ParseFilter(lines, mount)
+			return strict.OnlyFinal(err)
+		},
 		Commit: func(ctx context.Context, request []byte) (synth.Source, error) {
 			f, err := trace.ParseFilter(request, mount)
 			if err != nil {
