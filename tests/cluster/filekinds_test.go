@@ -55,7 +55,7 @@ func filesByKind(t *testing.T, dir string) map[string][]string {
 	files := map[string][]string{}
 	_ = filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		// A running node removes files, and replaces them through temporary ones.
-		if err != nil || !d.Type().IsRegular() || strings.HasSuffix(path, ".tmp") || strings.HasPrefix(d.Name(), ".") {
+		if err != nil || !d.Type().IsRegular() || isTemporary(d.Name()) {
 			return nil
 		}
 		for kind := range fileKinds {
@@ -68,6 +68,12 @@ func filesByKind(t *testing.T, dir string) map[string][]string {
 		return nil
 	})
 	return files
+}
+
+// isTemporary knows our names for a file that is about to be renamed, and Badger's.
+func isTemporary(name string) bool {
+	return strings.HasSuffix(name, ".tmp") || strings.HasPrefix(name, ".") ||
+		name == "REWRITE-KEYREGISTRY" || name == "MANIFEST-REWRITE"
 }
 
 // kindsByStart lists the kinds to damage together. Starts that succeed are slow, so the kinds that allow one share it.
