@@ -42,7 +42,7 @@ func imageCommands() []*Command {
 			},
 			Run: runImagePull,
 		},
-		imageBuildCommand(),
+		imageBuildCommand(), imageSaveCommand(), imagePushCommand(),
 		{
 			Noun: "image", Verb: "ls", Short: "list your images and the jobs that use them",
 			Long: "An image without a tag was pulled by its digest, or its tag has gone to a newer one. The size is " +

@@ -49,19 +49,7 @@ func pullImage(ctx context.Context, env *Env, ref string, o pullOptions) (none p
 		o.Architectures = store.architectures
 	}
 	o.Credentials = cmp.Or(o.Credentials, dockerConfig(env))
-	line := newProgressLine(env)
-	var printing sync.Mutex
-	o.Warn = func(text string) {
-		printing.Lock()
-		defer printing.Unlock()
-		line.clear()
-		fmt.Fprintf(env.Stderr, "dcctl: %s%s: %s\n", warningPrefix, ref, text)
-	}
-	o.Progress = func(done, total int64) {
-		printing.Lock()
-		defer printing.Unlock()
-		line.show(int((done+dc.MiB-1)/dc.MiB), int((total+dc.MiB-1)/dc.MiB), "MiB of "+ref)
-	}
+	line := env.showTransfer(&o, ref)
 	img, err := store.Pull(ctx, parsed, o)
 	if line.clear(); errors.Is(err, pull.ErrDenied) {
 		err = fmt.Errorf("%w; run docker login %s, or see --credentials", err, parsed.Host())
@@ -71,6 +59,28 @@ func pullImage(ctx context.Context, env *Env, ref string, o pullOptions) (none p
 	}
 	env.finishImage(ctx, store, ref, img)
 	return pulledImage{img.Ref.String(), img.Config, image.HealthOf(img.ConfigText), img.DownloadedBytes}, nil
+}
+
+// showTransfer has a pull or a push print its warnings and its progress. The caller clears the line at the end.
+func (e *Env) showTransfer(o *pullOptions, ref string) *progressLine {
+	line := newProgressLine(e)
+	var printing sync.Mutex
+	o.Warn = func(text string) {
+		printing.Lock()
+		defer printing.Unlock()
+		line.clear()
+		fmt.Fprintf(e.Stderr, "dcctl: %s%s: %s\n", warningPrefix, ref, text)
+	}
+	o.Progress = func(done, total int64) {
+		printing.Lock()
+		defer printing.Unlock()
+		line.showMiB(done, total, ref)
+	}
+	return line
+}
+
+func (l *progressLine) showMiB(doneBytes, totalBytes int64, ref string) {
+	l.show(int((doneBytes+dc.MiB-1)/dc.MiB), int((totalBytes+dc.MiB-1)/dc.MiB), "MiB of "+ref)
 }
 
 // finishImage follows a pull or a build.

@@ -34,6 +34,7 @@ var notCompared = map[string]string{
 		kv load, kv split, kv merge, kv move, kv spread, topic publish, topic take, topic call, lock run, lock cas,
 		job run, job exec, job stop, job kill, job start, job restart, job scale, job signal, job promote, job rollback,
 		job pause, job thaw, job chown, image pull, image build, image rm, image prune,
+		image save, image push,
 		volume rm, volume shell, volume import, volume trust, s3 start, s3 stop, s3 key, s3 revoke,
 		compose up, compose build, compose down, compose exec, compose cp, compose stop, compose start, compose restart,
 		compose pull, compose run, ingress start, ingress stop, ingress renew, ssh start, ssh stop, ssh add-key,

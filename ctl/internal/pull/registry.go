@@ -34,6 +34,7 @@ type source struct {
 	stall, pause time.Duration
 	options      *Options
 	hasFallback  bool
+	verb         string // of dcctl image
 
 	answered  atomic.Bool  // some request has had an answer
 	notBefore atomic.Int64 // by the last Retry-After, in Unix nanoseconds
@@ -46,7 +47,7 @@ func (p permanent) Unwrap() error { return p.error }
 
 func newSource(at origin, o *Options) (*source, error) {
 	s := &source{
-		options: o, hasFallback: at.hasFallback,
+		options: o, hasFallback: at.hasFallback, verb: "pull",
 		transport: http.DefaultTransport.(*http.Transport).Clone(),
 		stall:     cmp.Or(o.stall, dc.PullStallTimeout), pause: cmp.Or(o.pause, time.Second/2),
 	}
@@ -271,7 +272,7 @@ func (s *source) explain(err error) error {
 	case errors.Is(err, errdef.ErrNotFound):
 		return errors.New("the registry does not have it; check the name and the tag")
 	case errors.Is(err, http.ErrSchemeMismatch):
-		return fmt.Errorf("%w; use dcctl image pull --plain-http", http.ErrSchemeMismatch)
+		return fmt.Errorf("%w; use dcctl image %s --plain-http", http.ErrSchemeMismatch, s.verb)
 	}
 	if request, ok := errors.AsType[*url.Error](err); ok { // its URL may hold a token
 		return request.Err
