@@ -72,12 +72,14 @@ eventually() {
 	done
 }
 # worker NAME [TOKEN FLAGS] joins a worker to the cluster of $DC_DIR and mounts it at NAME/dc. Kill $(cat NAME/pid).
+# A cache keeps nothing on a nearly full drive. With CACHE=SIZE it gets a tmpfs; unmount NAME/node/cache.
 worker() {
 	local at=$PWD/$1 name=$1; shift
 	mkdir -p $at/dc
 	dcctl node token --role worker "$@" > $at/token 2> $at/log
 	dcd join --dir $at/node --name $name --mount $at/dc --listen 127.0.0.1:0 --token $(cat $at/token) \
 		>> $at/log 2>&1 || { cat $at/log; return 1; }
+	if [ -n "$CACHE" ]; then mkdir -p $at/node/cache; mount -t tmpfs -o size=$CACHE,mode=700 cache $at/node/cache; fi
 	dcd run --dir $at/node >> $at/log 2>&1 &
 	echo $! > $at/pid
 	eventually sh -c "test -d $at/dc/.dc && dcctl node ls | grep -q '^$name .* up '"

@@ -190,8 +190,9 @@ func (c *Cache) Put(id file.BlockID, off int64, data []byte, last bool) {
 
 // Status does not use the disk.
 func (c *Cache) Status() file.CacheStatus {
+	pending := c.pending.Load() // first, so that what is no longer pending is counted as kept or as dropped
 	return file.CacheStatus{
-		LimitBytes: c.limit.Load(), Bytes: c.bytes.Load(), Blocks: c.files.Load(), PendingBytes: c.pending.Load(),
+		LimitBytes: c.limit.Load(), Bytes: c.bytes.Load(), Blocks: c.files.Load(), PendingBytes: pending,
 		HitBytes: c.hits.Load(), MissBytes: c.misses.Load(), DroppedBytes: c.dropped.Load(), Errors: c.failures.Load(),
 	}
 }
