@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/ctl/internal/resumable"
 )
 
 // This file is a task's end of a link that outlives its sessions (docs/design/slurm.md#restarts).
@@ -23,6 +25,8 @@ const (
 	relayEnded = 3    // the exit status of a relay whose helper has gone
 	listenerFD = 3
 )
+
+var errAbandoned = errors.New("srun has not connected again")
 
 // socketOf returns the path of a detached helper's socket. It is short enough for bind(2), and lasts until this process
 // exits.
@@ -92,35 +96,36 @@ func (e *Env) runDetached(ctx context.Context, id string, verb []string) error {
 	if inherited.Close(); err != nil {
 		return err
 	}
-	s := newStream()
+	s := resumable.New()
 	go acceptRelays(listener.(*net.UnixListener), s)
-	go endIfAbandoned(s, resumeTimeout)
-	if _, err := s.take(); err != nil {
+	go s.EndIfAbandoned(resumeTimeout, errAbandoned)
+	if _, err := s.Take(); err != nil {
 		return err
 	}
 	stopping := make(chan os.Signal, 1)
 	if verb[0] != "result" { // that one ends with the job's script
 		signal.Notify(stopping, unix.SIGTERM)
 	}
-	e.Stdin = &streamReader{from: s, stderr: io.Discard}
-	e.Stdout, e.Stderr = streamWriter{to: s}, streamWriter{to: s, stderr: true}
+	e.Stdin = &resumable.Reader{From: s, Stderr: io.Discard}
+	e.Stdout, e.Stderr = resumable.Writer{To: s}, resumable.Writer{To: s, Stderr: true}
 	status := e.statusOf(e.runAsHelper(ctx, verb))
 	go func() {
 		<-stopping
-		endIfAbandoned(s, 2*time.Second) // srun may have gone with its own task, and must not hold up this one
+		// srun may have gone with its own task, and must not hold up this one.
+		s.EndIfAbandoned(2*time.Second, errAbandoned)
 	}()
-	_ = s.put(&packet{Exited: true, Status: status})
+	_ = s.Put(&resumable.Packet{Exited: true, Status: status})
 	for err == nil { // srun hangs up when it has got everything
-		_, err = s.take()
+		_, err = s.Take()
 	}
 	return nil
 }
 
-func acceptRelays(listener *net.UnixListener, s *stream) {
+func acceptRelays(listener *net.UnixListener, s *resumable.Stream) {
 	for {
 		relay, err := listener.AcceptUnix()
 		if err != nil {
-			s.end(err)
+			s.End(err)
 			return
 		}
 		go serveRelay(relay, s)
@@ -128,7 +133,7 @@ func acceptRelays(listener *net.UnixListener, s *stream) {
 }
 
 // serveRelay carries a stream over the pipes of one session.
-func serveRelay(relay *net.UnixConn, s *stream) {
+func serveRelay(relay *net.UnixConn, s *resumable.Stream) {
 	defer relay.Close()
 	control := make([]byte, unix.CmsgSpace(2*4))
 	_, size, _, _, _ := relay.ReadMsgUnix([]byte{0}, control)
@@ -148,20 +153,6 @@ func serveRelay(relay *net.UnixConn, s *stream) {
 		return
 	}
 	if _, err := pipes[1].WriteString(greeting); err == nil {
-		_ = s.carry(pipes[0], pipes[1]) // srun connects again
+		_ = s.Carry(pipes[0], pipes[1]) // srun connects again
 	}
-}
-
-// endIfAbandoned ends a stream that has had no connection for some time. It counts ticks, so the time for which the
-// task is frozen is left out.
-func endIfAbandoned(s *stream, timeout time.Duration) {
-	for alone := time.Duration(0); alone < timeout; alone += time.Second {
-		time.Sleep(time.Second)
-		if connected, ended := s.state(); ended {
-			return
-		} else if connected {
-			alone = 0
-		}
-	}
-	s.end(errors.New("srun has not connected again"))
 }

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/ctl/internal/resumable"
 	"missingos/srv/dc"
 	"missingos/srv/dc/retry"
 )
@@ -19,8 +20,7 @@ import (
 // This file is srun's end of a link that outlives its sessions (docs/design/slurm.md#restarts).
 
 const (
-	// resumeTimeout is how long both ends wait for a new session. No task outlives its daemon for that long.
-	resumeTimeout = 2 * dc.JobRestartLease
+	resumeTimeout = resumable.Timeout
 	resumePause   = 250 * time.Millisecond
 	// hangUpTimeout is how long srun waits for a helper to go, before it leaves that to the watcher.
 	hangUpTimeout = time.Second
@@ -35,8 +35,8 @@ type linkAddress struct {
 
 // A resumingLink leads to a detached helper in any task.
 type resumingLink struct {
-	streamReader
-	streamWriter
+	resumable.Reader
+	resumable.Writer
 	stop  context.CancelFunc
 	ended chan struct{}
 }
@@ -68,13 +68,14 @@ func (e *Env) detach(job string, task int, verb ...string) (link, error) {
 		return nil, err
 	}
 	release := e.watcher.add(at)
-	s := newStream()
-	_ = s.put(&packet{}) // which lets the helper begin
+	s := resumable.New()
+	_ = s.Put(&resumable.Packet{}) // which lets the helper begin
 	ctx, stop := context.WithCancel(context.Background())
-	l := &resumingLink{streamReader{from: s, stderr: e.Stderr}, streamWriter{to: s}, stop, make(chan struct{})}
+	output := resumable.Reader{From: s, Stderr: e.Stderr, Exited: helperEnd}
+	l := &resumingLink{output, resumable.Writer{To: s}, stop, make(chan struct{})}
 	go func() {
 		defer close(l.ended)
-		if s.end(e.keepConnected(ctx, at, s, conn)); ctx.Err() == nil {
+		if s.End(e.keepConnected(ctx, at, s, conn)); ctx.Err() == nil {
 			release()
 		}
 	}()
@@ -83,7 +84,7 @@ func (e *Env) detach(job string, task int, verb ...string) (link, error) {
 
 func (l *resumingLink) Close() error {
 	defer l.stop()
-	l.to.hangUp()
+	l.To.HangUp()
 	select {
 	case <-l.ended:
 	case <-time.After(hangUpTimeout):
@@ -92,11 +93,11 @@ func (l *resumingLink) Close() error {
 }
 
 // keepConnected carries a stream until its helper has gone or cannot be reached. conn is its first session.
-func (e *Env) keepConnected(ctx context.Context, at linkAddress, s *stream, conn link) (err error) {
+func (e *Env) keepConnected(ctx context.Context, at linkAddress, s *resumable.Stream, conn link) (err error) {
 	for err == nil {
-		err = s.carry(conn, conn)
+		err = s.Carry(conn, conn)
 		conn.Close()
-		if _, ended := s.state(); ended || hasExited(err) {
+		if _, ended := s.State(); ended || hasExited(err) {
 			break
 		}
 		err = e.insist(ctx, at, isDenied, func() (err error) {

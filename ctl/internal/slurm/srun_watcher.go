@@ -2,7 +2,6 @@ package slurm
 
 import (
 	"context"
-	"encoding/gob"
 	"fmt"
 	"io"
 	"os"
@@ -15,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/ctl/internal/resumable"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 )
@@ -119,7 +119,7 @@ func (e *Env) cleanUp(ctx context.Context, at linkAddress) error {
 			return err
 		}
 		defer conn.Close()
-		if err = gob.NewEncoder(conn).Encode(frame{HangUp: true}); err == nil {
+		if err = resumable.HangUpOn(conn); err == nil {
 			_, err = io.Copy(io.Discard, conn)
 		}
 		return err

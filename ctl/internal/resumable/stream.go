@@ -1,4 +1,7 @@
-package slurm
+// Package resumable carries the standard streams of a process in a task over sessions that may break, as they do when
+// a daemon restarts (docs/design/slurm.md#restarts). Its users open the sessions. A dcctl of one release talks to that
+// of another, so frames can only be added to.
+package resumable
 
 import (
 	"bytes"
@@ -7,20 +10,24 @@ import (
 	"io"
 	"slices"
 	"sync"
+	"time"
 
 	"missingos/srv/dc"
 )
 
 const (
-	packetBytes  = 48 * dc.KiB // a message with chunkBytes fits
+	// Timeout is how long both ends wait for a new session. No task outlives its daemon for that long.
+	Timeout = 2 * dc.JobRestartLease
+
+	packetBytes  = 48 * dc.KiB // a message of srun fits
 	packetWindow = 32          // how many packets can be sent ahead of those that the other end has taken
 )
 
-// A packet is a part of a helper's input or output.
-type packet struct {
+// A Packet is a part of a process's input or output.
+type Packet struct {
 	Data   []byte
 	Stderr bool
-	Exited bool // the helper has ended with Status
+	Exited bool // the process has ended with Status
 	Status int
 }
 
@@ -28,37 +35,38 @@ type packet struct {
 type frame struct {
 	Taken  uint64 // how many packets the sender has taken
 	Number uint64 // of Packet, from 0
-	Packet *packet
+	Packet *Packet
 	HangUp bool
 }
 
-// A stream delivers each packet once and in order, over connections that may break at any byte. It keeps a packet
+// A Stream delivers each packet once and in order, over connections that may break at any byte. It keeps a packet
 // until the other end has taken it, and sends all that it keeps on each new connection. Connections may overlap.
-type stream struct {
+type Stream struct {
 	mu           sync.Mutex
 	changed      sync.Cond
-	kept, inbox  []*packet
+	kept, inbox  []*Packet
 	acked, taken uint64 // the numbers of kept[0] and inbox[0]
 	connections  int
 	hungUp       bool  // by this end
 	err          error // why the stream has ended; io.EOF if the other end has hung up
 }
 
-func newStream() *stream {
-	s := &stream{}
+// New returns one end of a stream.
+func New() *Stream {
+	s := &Stream{}
 	s.changed.L = &s.mu
 	return s
 }
 
-func (s *stream) update(change func()) {
+func (s *Stream) update(change func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	change()
 	s.changed.Broadcast()
 }
 
-// end keeps the first cause. What has arrived can still be taken.
-func (s *stream) end(cause error) {
+// End keeps the first cause. What has arrived can still be taken.
+func (s *Stream) End(cause error) {
 	s.update(func() {
 		if s.err == nil {
 			s.err = cause
@@ -66,16 +74,21 @@ func (s *stream) end(cause error) {
 	})
 }
 
-// hangUp ends the other end, after what has been put.
-func (s *stream) hangUp() { s.update(func() { s.hungUp = true }) }
+// HangUp ends the other end, after what has been put.
+func (s *Stream) HangUp() { s.update(func() { s.hungUp = true }) }
 
-func (s *stream) state() (connected, ended bool) {
+// HangUpOn ends the other end of a new connection, for a stream that its own process has left.
+func HangUpOn(conn io.Writer) error { return gob.NewEncoder(conn).Encode(frame{HangUp: true}) }
+
+// State tells whether a connection is in use, and whether the stream has ended.
+func (s *Stream) State() (connected, ended bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.connections > 0, s.err != nil
 }
 
-func (s *stream) put(p *packet) error {
+// Put waits while the window is full.
+func (s *Stream) Put(p *Packet) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for len(s.kept) == packetWindow && s.err == nil {
@@ -89,7 +102,8 @@ func (s *stream) put(p *packet) error {
 	return nil
 }
 
-func (s *stream) take() (*packet, error) {
+// Take waits for the next packet.
+func (s *Stream) Take() (*Packet, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for len(s.inbox) == 0 && s.err == nil {
@@ -104,9 +118,9 @@ func (s *stream) take() (*packet, error) {
 	return p, nil
 }
 
-// carry uses a connection until it fails. The caller then closes it. Reading never waits for take, so a broken
+// Carry uses a connection until it fails. The caller then closes it. Reading never waits for Take, so a broken
 // connection is noticed while nobody wants the output.
-func (s *stream) carry(in io.Reader, out io.Writer) error {
+func (s *Stream) Carry(in io.Reader, out io.Writer) error {
 	failed, over := make(chan error, 2), false
 	s.update(func() { s.connections++ })
 	defer s.update(func() { s.connections, over = s.connections-1, true })
@@ -142,7 +156,7 @@ func (s *stream) carry(in io.Reader, out io.Writer) error {
 }
 
 // nextFrame waits for news for a connection that has sent the packets below next, and told as its last Taken.
-func (s *stream) nextFrame(next, told uint64, over *bool) (_ frame, ok bool) {
+func (s *Stream) nextFrame(next, told uint64, over *bool) (_ frame, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for ; !*over; s.changed.Wait() {
@@ -156,7 +170,7 @@ func (s *stream) nextFrame(next, told uint64, over *bool) (_ frame, ok bool) {
 	return frame{}, false
 }
 
-func (s *stream) accept(f frame) error {
+func (s *Stream) accept(f frame) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	defer s.changed.Broadcast()
@@ -177,14 +191,15 @@ func (s *stream) accept(f frame) error {
 	return nil
 }
 
-type streamWriter struct {
-	to     *stream
-	stderr bool
+// A Writer sends standard input or output, or else standard error.
+type Writer struct {
+	To     *Stream
+	Stderr bool
 }
 
-func (w streamWriter) Write(b []byte) (n int, _ error) {
+func (w Writer) Write(b []byte) (n int, _ error) {
 	for part := range slices.Chunk(b, packetBytes) {
-		if err := w.to.put(&packet{Data: bytes.Clone(part), Stderr: w.stderr}); err != nil {
+		if err := w.To.Put(&Packet{Data: bytes.Clone(part), Stderr: w.Stderr}); err != nil {
 			return n, err
 		}
 		n += len(part)
@@ -192,23 +207,26 @@ func (w streamWriter) Write(b []byte) (n int, _ error) {
 	return n, nil
 }
 
-// A streamReader ends as a link does.
-type streamReader struct {
-	from   *stream
-	stderr io.Writer
+// A Reader reads standard input or output, and passes standard error on.
+type Reader struct {
+	From   *Stream
+	Stderr io.Writer
+	Exited func(status int) error // gives the error that follows the last output; without it that is io.EOF
 	unread []byte
 	err    error
 }
 
-func (r *streamReader) Read(b []byte) (int, error) {
+func (r *Reader) Read(b []byte) (int, error) {
 	for len(r.unread) == 0 && r.err == nil {
-		switch p, err := r.from.take(); {
+		switch p, err := r.From.Take(); {
 		case err != nil:
 			r.err = err
+		case p.Exited && r.Exited != nil:
+			r.err = r.Exited(p.Status)
 		case p.Exited:
-			r.err = helperEnd(p.Status)
+			r.err = io.EOF
 		case p.Stderr:
-			_, _ = r.stderr.Write(p.Data)
+			_, _ = r.Stderr.Write(p.Data)
 		default:
 			r.unread = p.Data
 		}
@@ -216,4 +234,18 @@ func (r *streamReader) Read(b []byte) (int, error) {
 	n := copy(b, r.unread)
 	r.unread = r.unread[n:]
 	return n, r.err
+}
+
+// EndIfAbandoned ends a stream that has had no connection for some time. It counts ticks, so the time for which the
+// task is frozen is left out.
+func (s *Stream) EndIfAbandoned(timeout time.Duration, cause error) {
+	for alone := time.Duration(0); alone < timeout; alone += time.Second {
+		time.Sleep(time.Second)
+		if connected, ended := s.State(); ended {
+			return
+		} else if connected {
+			alone = 0
+		}
+	}
+	s.End(cause)
 }
