@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -88,6 +89,13 @@ func (e *Env) finishImage(ctx context.Context, store imageStore, ref string, img
 	for _, arch := range img.Lacks {
 		fmt.Fprintf(e.Stderr, "dcctl: %s%s has no image for %s; give its jobs constraints: [arch != %[3]s]\n",
 			warningPrefix, ref, arch)
+	}
+	if task := e.Getenv(jobspec.TaskDirVariable); task != "" { // its later steps run this image, and not their job's
+		dir := jobspec.MadeImagesDir(task)
+		_ = os.Mkdir(dir, 0o700) // if it is missing, the next call fails
+		if err := os.WriteFile(filepath.Join(dir, img.Ref.Digest.String()), nil, 0o600); err != nil {
+			fmt.Fprintf(e.Stderr, "dcctl: %sthe steps of this job may run an earlier %s: %v\n", warningPrefix, ref, err)
+		}
 	}
 	if err := store.Collect(ctx, time.Now(), e.imageUses); err != nil {
 		fmt.Fprintf(e.Stderr, "dcctl: %sreplaced images were not removed: %v\n", warningPrefix, err)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -132,6 +133,9 @@ func (j *job) status(ctx context.Context) ([]synth.Pair, error) {
 	}, stagePairs(s.Stages)...)
 	if s.Pulling != "" {
 		pairs = append(pairs, synth.Pair{Key: "pulling", Value: s.Pulling})
+	}
+	if who, _ := dc.PrincipalOf(ctx); len(s.StepImages) > 0 && (who.UID == 0 || who.UID == s.Owner.GetUid()) {
+		pairs = append(pairs, synth.Pair{Key: "images", Value: strings.Join(s.StepImages, " ")})
 	}
 	if s.OutOfMemory > 0 {
 		pairs = append(pairs, synth.Pair{Key: "oom", Value: s.OutOfMemory})

@@ -4,6 +4,7 @@ import (
 	"context"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"missingos/fs/synth"
 	"missingos/scheduler/jobspec"
@@ -27,7 +28,7 @@ func (j *job) verbs() []synth.Command {
 	return append(j.taskVerbs(nil),
 		synth.Command{Name: "chown", Usage: "USER", Do: j.chown}, synth.Command{Name: "rerun", Do: j.rerun},
 		j.verb("start", work.Control_START, nothing, nil), j.verb("scale", work.Control_SCALE, aCount, nil),
-		j.verb("resume", work.Control_RESUME, nothing, nil),
+		j.verb("resume", work.Control_RESUME, nothing, nil), synth.Command{Name: "pin", Usage: "IMAGE", Do: j.pin},
 		rollback, j.verb("promote", work.Control_PROMOTE, nothing, nil),
 		j.verb("pause", work.Control_PAUSE, nothing, nil), j.verb("thaw", work.Control_THAW, nothing, nil), j.verb("drain-task", work.Control_MOVE, aTask, nil))
 }
@@ -63,6 +64,13 @@ func (j *job) rerun(ctx context.Context, args []string) error {
 		return dc.Errorf(dc.Invalid, "", "", "want: rerun")
 	}
 	return j.room.jobs.Control(ctx, &work.Control{Job: j.id, Verb: work.Control_START, Number: 1})
+}
+
+func (j *job) pin(ctx context.Context, args []string) error {
+	if len(args) != 1 || !utf8.ValidString(args[0]) {
+		return dc.Errorf(dc.Invalid, "", "", "want: pin NAME[:TAG]@DIGEST")
+	}
+	return j.room.jobs.Control(ctx, &work.Control{Job: j.id, Verb: work.Control_PIN_IMAGE, Image: args[0]})
 }
 
 func (j *job) chown(ctx context.Context, args []string) error {

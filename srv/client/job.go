@@ -65,7 +65,8 @@ func (j *Jobs) Plan(ctx context.Context, spec []byte) (string, error) {
 
 // Control does a verb.
 func (j *Jobs) Control(ctx context.Context, c *work.Control) error {
-	if c.GetVerb() == work.Control_RESUME { // a leader of 0.15 would propose it, and the replicas would differ
+	// A leader of 0.15 would propose these, and the replicas would differ.
+	if c.GetVerb() == work.Control_RESUME || c.GetVerb() == work.Control_PIN_IMAGE {
 		if err := j.c.cfg.Formats.Check(dc.Format016); err != nil {
 			return err
 		}

@@ -109,6 +109,7 @@ const (
 	MaxNodeTasks     = 1000
 	MaxPlanSteps     = 4096 // after which a plan is closed; also the tasks of a gang, and the outcomes of a report
 	MaxJobVersions   = 20   // kept, beside those in use
+	MaxJobImages     = 64   // that a job of sbatch is submitted with, and as many that its steps pin
 	MaxJobRuns       = 100  // kept of a name
 	MaxJobEvents     = 1000 // commands whose events are kept, of a job
 	MaxJobSignals    = 16   // on their way to the tasks of a job

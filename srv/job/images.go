@@ -1,6 +1,7 @@
 package job
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -159,10 +160,39 @@ func (s *Service) Images(ctx context.Context, r *dcpb.JobsImagesRequest) (*dcpb.
 			if s.cfg.mayRead(p, j) {
 				name = j.Name
 			}
-			for _, image := range slices.Compact(job.Images(rd, j)) {
+			for _, image := range append(slices.Compact(job.Images(rd, j)), stepImages(rd, j)...) {
 				reply.Uses = append(reply.Uses, &dcpb.JobsImages_Use{Job: name, Image: image})
 			}
 		}
 		return nil
 	})
+}
+
+// stepImages returns the images that a job of sbatch was submitted with, and those that its steps have pinned. It has
+// none once it has ended, unless it is to be resumed after a restore.
+func stepImages(rd storage.Reader, j *work.Job) (images []string) {
+	if j.Ended() && !job.Resumable(rd, j) {
+		return nil
+	}
+	if v := job.Spec(rd, j.Id, j.Version); bytes.Contains(v.GetSpec(), []byte(jobspec.ImagesVariable)) {
+		if spec, err := jobspec.ParseKept(v.Spec, v.Sbatch); err == nil && spec.FromSbatch() {
+			for _, ref := range jobspec.StepImages(spec.Env[jobspec.ImagesVariable]) {
+				images = append(images, ref.String())
+			}
+		}
+	}
+	return append(images, j.StepImages...)
+}
+
+// checkPin refuses a line pin that the state machine cannot store.
+func (c *Config) checkPin(control *work.Control) error {
+	if control.GetVerb() != work.Control_PIN_IMAGE {
+		return nil
+	}
+	ref, err := imagestore.Parse(control.Image)
+	if err != nil || ref.Digest == "" || control.Task != nil {
+		return dc.Errorf(dc.Invalid, "job.control", "", "want: pin NAME[:TAG]@DIGEST, a reference with its digest")
+	}
+	control.Image = ref.String()
+	return c.Formats.Check(dc.Format016)
 }

@@ -270,7 +270,7 @@ func (s *Service) Control(ctx context.Context, r *dcpb.JobsControlRequest) (*dcp
 			return nil, err
 		}
 	}
-	if err := s.cfg.checkFreeze(r.Control.GetFreeze()); err != nil {
+	if err := cmp.Or(s.cfg.checkFreeze(r.Control.GetFreeze()), s.cfg.checkPin(r.Control)); err != nil {
 		return nil, err
 	}
 	control, refusal, err := t.resolveRollback(r.Control)

@@ -18,7 +18,7 @@ var notSettings = map[string]string{
 	"/dc/nodes/*/ctl": "undrain",
 }
 
-const jobCommands = "stop kill restart signal chown start scale rollback promote pause thaw drain-task resume rerun"
+const jobCommands = "stop kill restart signal chown start scale rollback promote pause thaw drain-task resume rerun pin"
 
 var ownName = regexp.MustCompile(`\b(plain|old\d|node\d|\d+)\b`)
 

@@ -7,18 +7,15 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
 
-	oci "github.com/opencontainers/image-spec/specs-go/v1"
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc/chans"
-	"missingos/srv/dc/imagestore"
 )
 
 // This file is srun's and sbatch's part in running in an image (docs/design/slurm.md#steps-in-images).
@@ -32,43 +29,6 @@ func isSquashfs(name string) bool {
 	magic := make([]byte, 4)
 	_, _ = f.ReadAt(magic, 0)
 	return string(magic) == "hsqs"
-}
-
-// pinImage gives a reference the digest that it has in the user's store, so that all nodes run the same image. It
-// pulls one that is missing.
-func (e *Env) pinImage(ctx context.Context, c *container, quiet bool) error {
-	if c.Image == "" || filepath.IsAbs(c.Image) {
-		return nil
-	}
-	ref, err := imagestore.Parse(c.Image)
-	if err != nil {
-		return err
-	}
-	mount, err := e.Mount()
-	if err != nil {
-		return err
-	}
-	var index oci.Index
-	text, _ := os.ReadFile(filepath.Join(mount, "data", imagestore.Dir(uint32(os.Getuid())), oci.ImageIndexFile))
-	_ = json.Unmarshal(text, &index) // the pull tells what is wrong with the store
-	if pinned, found := ref.Pin(&index); found {
-		c.Image = pinned.String()
-		return nil
-	}
-	if !quiet {
-		fmt.Fprintf(e.Stderr, "%s: pulling the image %s\n", e.command, ref)
-	}
-	self, _ := os.Executable()
-	dcctl, _ := exec.LookPath(filepath.Join(filepath.Dir(self), "dcctl"))
-	cmd := exec.CommandContext(ctx, cmp.Or(dcctl, "dcctl"), "--mount", mount, "image", "pull", "--json", ref.String())
-	cmd.Env, cmd.Stderr = e.Environ, e.Stderr
-	var pulled struct{ Image string }
-	out, err := cmd.Output()
-	if err = cmp.Or(err, json.Unmarshal(out, &pulled)); err != nil {
-		return cmp.Or(ctx.Err(), fmt.Errorf("dcctl image pull %s has failed: %v", ref, err))
-	}
-	c.Image = pulled.Image
-	return nil
 }
 
 // unpackImage has the nodes of a step unpack its image. Ctrl-C ends that, and no rank begins unless all can.
@@ -135,7 +95,7 @@ func (e *Env) runScriptInImage(ctx context.Context, settings, wrapped string, ar
 	if err := os.WriteFile(script, []byte(rest), 0o700); err != nil {
 		return err
 	}
-	if err := e.pinImage(ctx, c, false); err != nil {
+	if err := e.pinStep(ctx, c, false); err != nil {
 		return err
 	}
 	verb := append([]string{"terminal", treePath, "/", e.getenv(jobspec.NodesVariable), script}, args...)

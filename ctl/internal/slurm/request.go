@@ -37,6 +37,7 @@ type request struct {
 	export                       string
 	propagate, volumes           []string
 	container                    container
+	images                       pinList
 
 	// What the job runs, and the path of that for scontrol.
 	script, command string

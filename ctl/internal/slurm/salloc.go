@@ -49,6 +49,7 @@ func salloc(ctx context.Context, e *Env, args []string) error {
 	if err := e.completeContainer(&o.request); err != nil {
 		return err
 	}
+	e.pinSubmission(&o.request)
 	if len(command) == 0 {
 		command = []string{cmp.Or(e.getenv("SHELL"), "/bin/sh")}
 	}

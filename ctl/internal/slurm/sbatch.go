@@ -143,6 +143,7 @@ func (e *Env) readBatch(args []string) (*batchOptions, error) {
 	if err := e.completeContainer(&b.request); err != nil {
 		return nil, err
 	}
+	e.pinSubmission(&b.request)
 	b.script = b.container.wrapScript(b.script)
 	b.name = cmp.Or(b.name, "sbatch")
 	if b.stdout == "" {

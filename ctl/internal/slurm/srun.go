@@ -55,7 +55,12 @@ func srun(ctx context.Context, e *Env, args []string) error {
 	if err := e.completeContainer(&o.request); err != nil {
 		return err
 	}
-	if err := e.pinImage(interrupted, &o.container, o.quiet); err != nil {
+	pin := e.pinStep
+	if id == "" {
+		e.pinSubmission(&o.request)
+		pin = e.provideImage
+	}
+	if err := pin(interrupted, &o.container, o.quiet); err != nil {
 		return err
 	}
 	p := &stepPlan{stepOptions: o, argv: command}

@@ -163,6 +163,9 @@ func (e *Env) environment(r *request, a *allocation, where *locations) (all []st
 			env[name] = value
 		}
 	}
+	if len(r.images) > 0 {
+		env[jobspec.ImagesVariable] = jobspec.FormatStepImages(r.images)
+	}
 	if strings.EqualFold(r.export, "NONE") {
 		env["SLURM_EXPORT_ENV"] = "NONE"
 	}
@@ -177,7 +180,9 @@ func (e *Env) environment(r *request, a *allocation, where *locations) (all []st
 }
 
 // neverExported are the variables that say where the submitter runs.
-var neverExported = []string{"DC_DIR", "DC_MOUNT", "DC_ROOT", allocationVariable, sshwire.SessionVariable}
+var neverExported = []string{
+	"DC_DIR", "DC_MOUNT", "DC_ROOT", allocationVariable, sshwire.SessionVariable, jobspec.ImagesVariable,
+}
 
 // exported returns the submitter's variables that the value of --export selects.
 func (e *Env) exported(export string) map[string]string {

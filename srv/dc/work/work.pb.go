@@ -480,8 +480,9 @@ const (
 	Control_SET_BREAKPOINTS Control_Verb = 20 // if the revision in breakpoints is the present one
 	Control_HIT_BREAKPOINT  Control_Verb = 21 // begins the freeze, if the job runs and has the one in breakpoints
 	// These are for a job that a restore has stopped, behind the gate of 0.16.
-	Control_RESUME  Control_Verb = 30
-	Control_ABANDON Control_Verb = 31 // the leader makes it of STOP and KILL
+	Control_RESUME    Control_Verb = 30
+	Control_ABANDON   Control_Verb = 31 // the leader makes it of STOP and KILL
+	Control_PIN_IMAGE Control_Verb = 40 // behind the gate of 0.16
 )
 
 // Enum value maps for Control_Verb.
@@ -503,6 +504,7 @@ var (
 		21: "HIT_BREAKPOINT",
 		30: "RESUME",
 		31: "ABANDON",
+		40: "PIN_IMAGE",
 	}
 	Control_Verb_value = map[string]int32{
 		"START":           0,
@@ -521,6 +523,7 @@ var (
 		"HIT_BREAKPOINT":  21,
 		"RESUME":          30,
 		"ABANDON":         31,
+		"PIN_IMAGE":       40,
 	}
 )
 
@@ -843,6 +846,7 @@ type Job struct {
 	Ids           uint32       `protobuf:"varint,53,opt,name=ids,proto3" json:"ids,omitempty"`                                       // of a Slurm array: it has this many ids from its own on, one for each task
 	Interrupted   *Interrupted `protobuf:"bytes,60,opt,name=interrupted,proto3" json:"interrupted,omitempty"`                        // while a restore keeps it stopped; the restores of 0.15 and before do not set it
 	FirstVersion  uint32       `protobuf:"varint,61,opt,name=first_version,json=firstVersion,proto3" json:"first_version,omitempty"` // with which this run began, if it has the versions of the run before; behind the gate of 0.16
+	StepImages    []string     `protobuf:"bytes,62,rep,name=step_images,json=stepImages,proto3" json:"step_images,omitempty"`        // references with digests that its steps have pinned, in order; behind the gate of 0.16
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1162,6 +1166,13 @@ func (x *Job) GetFirstVersion() uint32 {
 		return x.FirstVersion
 	}
 	return 0
+}
+
+func (x *Job) GetStepImages() []string {
+	if x != nil {
+		return x.StepImages
+	}
+	return nil
 }
 
 // Interrupted is what the stop of a restore has removed from a job's record.
@@ -3282,6 +3293,7 @@ type Control struct {
 	Task          *uint32                `protobuf:"varint,4,opt,name=task,proto3,oneof" json:"task,omitempty"`
 	Freeze        *Freeze                `protobuf:"bytes,10,opt,name=freeze,proto3" json:"freeze,omitempty"` // with PAUSE
 	Breakpoints   *Breakpoints           `protobuf:"bytes,20,opt,name=breakpoints,proto3" json:"breakpoints,omitempty"`
+	Image         string                 `protobuf:"bytes,40,opt,name=image,proto3" json:"image,omitempty"` // with PIN_IMAGE
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3356,6 +3368,13 @@ func (x *Control) GetBreakpoints() *Breakpoints {
 		return x.Breakpoints
 	}
 	return nil
+}
+
+func (x *Control) GetImage() string {
+	if x != nil {
+		return x.Image
+	}
+	return ""
 }
 
 // A Plan is what the scheduler proposes. Each step is checked again when it is applied.
@@ -5624,7 +5643,7 @@ const file_work_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
 	"work.proto\x12\n" +
-	"dc.work.v1\"\xa6\f\n" +
+	"dc.work.v1\"\xc7\f\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -5668,7 +5687,9 @@ const file_work_proto_rawDesc = "" +
 	"\bpull_for\x184 \x01(\x04R\apullFor\x12\x10\n" +
 	"\x03ids\x185 \x01(\rR\x03ids\x129\n" +
 	"\vinterrupted\x18< \x01(\v2\x17.dc.work.v1.InterruptedR\vinterrupted\x12#\n" +
-	"\rfirst_version\x18= \x01(\rR\ffirstVersion\x1a9\n" +
+	"\rfirst_version\x18= \x01(\rR\ffirstVersion\x12\x1f\n" +
+	"\vstep_images\x18> \x03(\tR\n" +
+	"stepImages\x1a9\n" +
 	"\vPlacedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\">\n" +
@@ -5934,7 +5955,7 @@ const file_work_proto_rawDesc = "" +
 	"\r_workers_only\"H\n" +
 	"\fBackupAlerts\x12\x1b\n" +
 	"\tfailed_ms\x18\x01 \x01(\x03R\bfailedMs\x12\x1b\n" +
-	"\tmissed_ms\x18\x02 \x01(\x03R\bmissedMs\"\xbe\x03\n" +
+	"\tmissed_ms\x18\x02 \x01(\x03R\bmissedMs\"\xe3\x03\n" +
 	"\aControl\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12,\n" +
 	"\x04verb\x18\x02 \x01(\x0e2\x18.dc.work.v1.Control.VerbR\x04verb\x12\x16\n" +
@@ -5942,7 +5963,8 @@ const file_work_proto_rawDesc = "" +
 	"\x04task\x18\x04 \x01(\rH\x00R\x04task\x88\x01\x01\x12*\n" +
 	"\x06freeze\x18\n" +
 	" \x01(\v2\x12.dc.work.v1.FreezeR\x06freeze\x129\n" +
-	"\vbreakpoints\x18\x14 \x01(\v2\x17.dc.work.v1.BreakpointsR\vbreakpoints\"\xd1\x01\n" +
+	"\vbreakpoints\x18\x14 \x01(\v2\x17.dc.work.v1.BreakpointsR\vbreakpoints\x12\x14\n" +
+	"\x05image\x18( \x01(\tR\x05image\"\xe0\x01\n" +
 	"\x04Verb\x12\t\n" +
 	"\x05START\x10\x00\x12\b\n" +
 	"\x04STOP\x10\x01\x12\b\n" +
@@ -5963,7 +5985,8 @@ const file_work_proto_rawDesc = "" +
 	"\x0eHIT_BREAKPOINT\x10\x15\x12\n" +
 	"\n" +
 	"\x06RESUME\x10\x1e\x12\v\n" +
-	"\aABANDON\x10\x1fB\a\n" +
+	"\aABANDON\x10\x1f\x12\r\n" +
+	"\tPIN_IMAGE\x10(B\a\n" +
 	"\x05_task\"\xa5\x01\n" +
 	"\x04Plan\x125\n" +
 	"\n" +

@@ -31,6 +31,8 @@ func (s *step) control(uid uint32, c *work.Control) error {
 	case c.Verb == work.Control_STOP || c.Verb == work.Control_KILL:
 		j.stop(c.Verb == work.Control_KILL, "")
 		return nil
+	case c.Verb == work.Control_PIN_IMAGE && !j.Ended():
+		return j.pinImage(c.Image)
 	case j.Phase == work.Job_STOPPING:
 		return stopping(opControl, j.Job)
 	case !j.Ended():

@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"iter"
 	"regexp"
+	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
 
+	"missingos/srv/dc"
 	"missingos/srv/dc/work"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -120,6 +122,20 @@ func (j *openJob) failPull(update bool, reason string) {
 	}
 	j.Failed = max(1, j.Count)
 	j.stop(false, reason)
+}
+
+// pinImage keeps an image for the steps of a job of sbatch.
+func (j *openJob) pinImage(image string) error {
+	switch {
+	case j.shape(j.Version).Sbatch == nil:
+		return j.refuse("only a job of sbatch, srun or salloc has steps in images")
+	case slices.Contains(j.StepImages, image):
+	case len(j.StepImages) >= dc.MaxJobImages:
+		return dc.Errorf(dc.NoSpace, opControl, j.Name, "its steps have pinned %d images (MaxJobImages)", dc.MaxJobImages)
+	default:
+		j.StepImages = append(j.StepImages, image)
+	}
+	return nil
 }
 
 // Owned gives the jobs from an id on, also ended ones, and whether each belongs to a user.
