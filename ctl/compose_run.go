@@ -104,7 +104,11 @@ func (c composeCall) submitOneOff(ctx context.Context) (p *composeProject, dir s
 		return nil, "", err
 	}
 	defer unlock()
-	steps, err := c.prepare(ctx, p, app, services)
+	unpublished := c.args[0]
+	if c.oneOff.ServicePorts {
+		unpublished = ""
+	}
+	steps, err := c.prepare(ctx, p, app, services, unpublished)
 	if err != nil {
 		return nil, "", err
 	}

@@ -1,6 +1,7 @@
 package ctl
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -14,6 +15,7 @@ import (
 
 	"missingos/ctl/internal/compose"
 	"missingos/ctl/internal/pull"
+	"missingos/scheduler/jobspec"
 )
 
 const defaultWaitSeconds = 300
@@ -132,7 +134,7 @@ func (c composeCall) deploy(
 		return err
 	}
 	defer unlock()
-	steps, err := c.prepare(ctx, p, app, services)
+	steps, err := c.prepare(ctx, p, app, services, "")
 	if err != nil {
 		return err
 	}
@@ -140,9 +142,9 @@ func (c composeCall) deploy(
 }
 
 // prepare gets the images, and writes the files and secrets. It checks all that it can before it changes anything that
-// a running task uses.
+// a running task uses. The ports of the service unpublished, if one is named, are not going to be published.
 func (c composeCall) prepare(
-	ctx context.Context, p *composeProject, app *compose.App, services []*compose.Service,
+	ctx context.Context, p *composeProject, app *compose.App, services []*compose.Service, unpublished string,
 ) (steps []*composeStep, _ error) {
 	if err := p.checkNames(services); err != nil {
 		return nil, err
@@ -159,7 +161,7 @@ func (c composeCall) prepare(
 	if err := changes.CreateSecrets(); err != nil {
 		return nil, err
 	}
-	specs, err := p.checkSpecs(ctx, services)
+	specs, err := p.checkSpecs(ctx, services, unpublished)
 	if err != nil {
 		return nil, err
 	}
@@ -235,16 +237,24 @@ func (c composeCall) pullPolicy(s *compose.Service) pull.Policy {
 }
 
 // checkSpecs has the cluster check the specs, and returns them by service.
-func (p *composeProject) checkSpecs(ctx context.Context, services []*compose.Service) (map[string][]byte, error) {
+func (p *composeProject) checkSpecs(
+	ctx context.Context, services []*compose.Service, unpublished string,
+) (map[string][]byte, error) {
 	var refusals compose.Refusals
 	specs := map[string][]byte{}
 	for _, s := range services {
 		if s.Replicas == 0 {
 			continue
 		}
+		var plan string
 		text, err := s.Spec()
 		if specs[s.Name] = text; err == nil {
-			err = p.plan(ctx, text)
+			plan, err = p.withStreams(bytes.NewReader(text), nil).sendSpec(ctx, "jobs/plan", "-")
+		}
+		for line := range strings.Lines(plan) {
+			if why, ok := strings.CutPrefix(line, warningPrefix+jobspec.LowPortWarning); ok && s.Name != unpublished {
+				refusals = append(refusals, fmt.Sprintf("services.%s.ports: %s", s.Name, strings.TrimSpace(why)))
+			}
 		}
 		if errors.Is(err, context.Canceled) {
 			return nil, err

@@ -210,6 +210,7 @@ func (d *Driver) Labels() map[string]string {
 		jobspec.SandboxLabel: strconv.FormatBool(d.sandbox), jobspec.ImagesLabel: strconv.FormatBool(images),
 		jobspec.DisksLabel: strconv.FormatBool(d.WhyNoDisks() == ""),
 	}
+	labels[jobspec.LowestPortLabel] = strconv.Itoa(LowestPort())
 	maps.Copy(labels, d.devices.Catalog().Labels())
 	if d.nests() {
 		labels[jobspec.NestedLabel] = "true"

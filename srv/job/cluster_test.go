@@ -121,6 +121,8 @@ type node struct {
 	draining atomic.Bool
 	stale    atomic.Bool         // it has not heard of mode enforce
 	kept     map[string]*process // under c.mu
+
+	lowestPort atomic.Pointer[string] // nil on a node of release 0.15
 }
 
 type wire struct {
@@ -161,6 +163,9 @@ func (c *cluster) node(id dc.NodeID) *node {
 func (n *node) boot() {
 	cfg := agent.Config{Leader: jobsOf(n.id, n.wire), Runner: n, Archive: n.c, Now: n.c.now, Offer: func() *work.Node {
 		labels := map[string]string{"node": n.id.String(), "sandbox": "true", "images": "true", "dc.disks": "true"}
+		if port := n.lowestPort.Load(); port != nil {
+			labels[jobspec.LowestPortLabel] = *port
+		}
 		return &work.Node{
 			Name: n.id.String(), Capacity: work.Amount{1000, 1024, 0, 0, 100}.Slice(),
 			Draining: n.draining.Load(), Labels: labels,

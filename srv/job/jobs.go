@@ -1,6 +1,7 @@
 package job
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"fmt"
@@ -227,11 +228,13 @@ func (s *Service) Plan(ctx context.Context, r *dcpb.JobsSubmitRequest) (*dcpb.Jo
 		return nil, err
 	}
 	var lines []string
+	var runsAlready bool // so its tasks have their ports, whatever the nodes say now
 	t := sub.term
 	err = t.replica.View(ctx, func(rd storage.Reader) error {
 		if j := job.ByName(rd, sub.Name); j != nil && !j.Ended() && !sub.SharedName {
 			lines = append(lines, "this would update "+j.Name+
 				"; the plan shows where its tasks would go in addition to those that run")
+			runsAlready = j.Ready > 0 && bytes.Equal(job.Digest(rd, j), sub.Shape.Digest)
 		}
 		return job.Admit(rd, sub.JobsSubmit)
 	})
@@ -245,6 +248,9 @@ func (s *Service) Plan(ctx context.Context, r *dcpb.JobsSubmitRequest) (*dcpb.Jo
 	lines = append(lines, scheduler.Rehearse(t.broker.Cell, sub.Owner, sub.Version, t.replica.Clock())...)
 	if pull := sub.Version.Pull; pull != nil {
 		lines = append(lines, "this would first pull "+pull.Image)
+	}
+	if !runsAlready {
+		sub.warnings = slices.Concat(sub.warnings, t.warnOfLowPortsLocked(sub))
 	}
 	for _, w := range sub.warnings {
 		lines = append(lines, "warning: "+w)

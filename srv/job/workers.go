@@ -31,7 +31,7 @@ const (
 // machineLabels are the labels that only a node itself can know.
 var machineLabels = []string{
 	"arch", "os", jobspec.SandboxLabel, jobspec.ImagesLabel, jobspec.DisksLabel, jobspec.NestedLabel,
-	jobspec.BuildahLabel,
+	jobspec.BuildahLabel, jobspec.LowestPortLabel,
 }
 
 // recordOf makes the record of a node from its offer, which it may change.

@@ -13,6 +13,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"missingos/scheduler/driver"
 	"missingos/scheduler/driver/proxy"
 	"missingos/scheduler/jobspec"
 )
@@ -22,8 +23,6 @@ const (
 	linkMTU         = 65000 // no packet leaves the machine
 	taskLink        = "eth0"
 	linkBits        = 30 // of the prefix of its address
-
-	unprivilegedPortFile = "/proc/sys/net/ipv4/ip_unprivileged_port_start"
 
 	loopbackIndex = 1
 	// gatewayIndex is not one that the task's end can get. If both had the same, the kernel could take a second to
@@ -178,7 +177,7 @@ func resolverSocket(at netip.Addr) (*os.File, error) {
 // prepare brings up the loopback of the thread's namespace, and lets everybody in it listen on any port.
 func prepare() error {
 	return cmp.Or(netlink.LinkSetUp(loopback()),
-		os.WriteFile(unprivilegedPortFile, []byte("0"), 0))
+		os.WriteFile(driver.UnprivilegedPortFile, []byte("0"), 0))
 }
 
 func configure(l netlink.Link, address netip.Prefix) error {

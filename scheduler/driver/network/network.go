@@ -217,10 +217,7 @@ func (n *Networks) resolverFor(t *driver.Task) (address netip.AddrPort) {
 
 // publish opens a published port, if the task may have it.
 func (n *Networks) publish(t *driver.Task, p jobspec.Publication) (*os.File, error) {
-	first := 1024
-	if text, err := os.ReadFile(unprivilegedPortFile); err == nil {
-		_, _ = fmt.Sscan(string(text), &first)
-	}
+	first := driver.LowestPort()
 	if p.Number < first && !t.LowPorts && (t.Owner.Uid != 0 || t.Contained) {
 		return nil, fmt.Errorf("publish: only root may have port %d; choose one from %d on, or use the ingress",
 			p.Number, first)
