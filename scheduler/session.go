@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 
+	"missingos/srv/dc"
 	"missingos/srv/dc/work"
 )
 
@@ -62,6 +63,8 @@ func (v *Version) isFirstSession() bool {
 	switch u := v.Job.user; {
 	case !v.isSession():
 		return false
+	case v.isShared() && v.Record.Delegation.SshKey != "": // each key has its own
+		return u.sessions.shared < dc.MaxUserKeys
 	case v.isShared():
 		return u.sessions.shared == 0
 	default:

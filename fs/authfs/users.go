@@ -84,6 +84,7 @@ func (t *tree) userDir(name string) synth.Dir {
 			gids,
 			t.command(path+"/ctl", "max-priority", "N|default"),
 			t.command(path+"/ctl", "oidc", "SUBJECT|off"),
+			t.command(path+"/ctl", "shared", "on|off"),
 			t.command(path+"/ctl", "disable", ""),
 			t.command(path+"/ctl", "enable", ""),
 		},
@@ -128,6 +129,9 @@ func status(u account.User) []synth.Pair {
 	if u.MaxPriority != nil {
 		pairs = append(pairs, synth.Pair{Key: "max-priority", Value: *u.MaxPriority})
 	}
+	if u.Shared {
+		pairs = append(pairs, synth.Pair{Key: "shared", Value: "on"})
+	}
 	if u.Subject != "" {
 		pairs = append(pairs, synth.Pair{Key: "oidc-issuer", Value: u.Issuer})
 		pairs = append(pairs, synth.Pair{Key: "oidc-subject", Value: u.Subject})
@@ -143,6 +147,9 @@ func settings(u account.User) []byte {
 	}
 	if u.Disabled {
 		state = "disable"
+	}
+	if u.Shared {
+		state += "\nshared on"
 	}
 	gids := strings.Join(append([]string{"gids"}, numbers(u.GIDs)...), " ")
 	return fmt.Appendf(nil, "uid %d\ngid %d\n%s\nmax-priority %s\n%s\n", u.UID, u.GID, gids, priority, state)

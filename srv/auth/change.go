@@ -70,7 +70,7 @@ func (s *Service) change(ctx context.Context, l *leader, req *dcpb.AuthChangeReq
 	if st.format013 = s.cfg.Formats.Check(dc.Format013); st.format013 == nil {
 		st.trackWithdrawals(l.replica.Clock())
 	}
-	st.format015 = s.cfg.Formats.Check(dc.Format015)
+	st.format015, st.format016 = s.cfg.Formats.Check(dc.Format015), s.cfg.Formats.Check(dc.Format016)
 	providerBefore := providerOf(st.auth)
 	if strings.HasPrefix(req.Path, account.ProtocolsDir) {
 		err = s.changeProtocol(ctx, l, st, req)

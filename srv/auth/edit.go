@@ -175,6 +175,9 @@ func (st *state) control(name string, words []string) error {
 	switch verb, args := words[0], words[1:]; {
 	case (verb == "disable" || verb == "enable") && len(args) == 0:
 		u.Disabled = verb == "disable"
+	case verb == "shared" && len(args) == 1 && (args[0] == "on" || args[0] == "off"):
+		u.Shared = args[0] == "on"
+		return st.format016
 	case verb == "uid" && len(args) == 1:
 		uid, err := parseID(args[0])
 		if other := st.withUID(uid); err == nil && other != nil && other != u {

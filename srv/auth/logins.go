@@ -107,8 +107,11 @@ func (s *Service) verify(
 			return err
 		}
 		record.KeyHash, record.ExpiresMs, proof = account.KeyHash(key), st.End(cert).UnixMilli(), describeKey(key)
-		_, err = present.login(record)
-		return err
+		record.KeyName = string(keyName(u, key))
+		if _, err = present.login(record); err != nil {
+			return err
+		}
+		return present.checkColleague(record)
 	})
 	return proof, err
 }
@@ -180,6 +183,7 @@ func (s *Service) Logout(ctx context.Context, req *dcpb.AuthLogoutRequest) (*dcp
 	}
 	err = l.endLogins(ctx, []*command.MetaLogin{record})
 	via := &dc.Delegation{User: policyName(record), Login: record.Id, Web: record.Web != nil}
+	via.Key = dc.KeyName(record.KeyName)
 	who := dc.Principal{Node: p.Node, UID: record.LocalUid, Via: via}
 	s.audit(who, "logout "+via.User, "", err)
 	return &dcpb.AuthDone{}, err

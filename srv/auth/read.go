@@ -109,7 +109,7 @@ func describeUser(r storage.Reader, u *command.MetaUser) account.User {
 	user := account.User{
 		Name: u.Name, UID: u.GetUid(), GID: gidOf(u), GIDs: u.Gids, Keys: len(keys), Disabled: u.Disabled,
 		MaxPriority: u.MaxPriority, ID: u.Id, Issuer: u.Identity.GetIssuer(), Subject: u.Identity.GetSubject(),
-		GroupGIDs: meta.GroupGIDs(r, u.Name),
+		GroupGIDs: meta.GroupGIDs(r, u.Name), Shared: u.Shared,
 	}
 	for g := range meta.UserGroups(r, "") {
 		if slices.Contains(g.Members, u.Name) {

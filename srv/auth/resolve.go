@@ -95,6 +95,7 @@ func (r resolver) user(l *command.MetaLogin) (*dcpb.AuthLogin, error) {
 	admin := slices.Contains(admins.Members, u.Name)
 	via := &dc.Delegation{
 		User: u.Name, Subject: u.GetUid(), Login: l.Id, Admin: admin && !node.Worker, Narrowed: len(l.Only) > 0,
+		Key: dc.KeyName(l.KeyName),
 	}
 	for _, only := range l.Only {
 		grant, err := account.ParseGrant(only, nil)

@@ -55,7 +55,11 @@ func (r resolver) sshCaller(
 	if !exists {
 		return nil, denied("there is no user %.80s in /dc/auth/users", login.User)
 	}
-	if err := r.checkSSHKey(u, login); err != nil {
+	key, err := ssh.ParsePublicKey(login.Key)
+	if err != nil {
+		return nil, err
+	}
+	if err := r.checkSSHKey(u, key, cmp.Or(login.AdmittedMs, r.now)); err != nil {
 		return nil, err
 	}
 	if u.Disabled {
@@ -63,6 +67,7 @@ func (r resolver) sshCaller(
 	}
 	who := dc.Principal{UID: u.GetUid(), GID: gidOf(u), Groups: gidsOf(r, u), Node: node, Command: "ssh"}
 	who.Via = &dc.Delegation{User: u.Name, Subject: who.UID, Login: dc.PasswordLogin, Unchecked: true, SSH: true}
+	who.Via.Key = keyName(u, key)
 	if d := rules.Decide(who, dc.VerbExec, "svc/"+sshwire.GatewayJob, false); !d.Allow {
 		return nil, denied("%s", d.Why)
 	}
@@ -71,13 +76,9 @@ func (r resolver) sshCaller(
 	}, nil
 }
 
-func (r resolver) checkSSHKey(u *command.MetaUser, login *dcpb.AuthSSHRequest_Login) error {
-	key, err := ssh.ParsePublicKey(login.Key)
-	if err != nil {
-		return err
-	}
+func (r resolver) checkSSHKey(u *command.MetaUser, key ssh.PublicKey, atMs int64) error {
 	if cert, ok := key.(*ssh.Certificate); ok {
-		return account.CheckCertificate(cert, r.authorities(), u.Name, time.UnixMilli(cmp.Or(login.AdmittedMs, r.now)))
+		return account.CheckCertificate(cert, r.authorities(), u.Name, time.UnixMilli(atMs))
 	}
 	if r.checkProof(&command.MetaLogin{KeyHash: account.KeyHash(key)}, u) != nil {
 		return denied("the key is not in /dc/auth/users/%s/keys", u.Name)

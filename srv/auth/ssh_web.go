@@ -24,12 +24,13 @@ func linkOverSSH(
 	if err != nil {
 		return nil, err
 	}
-	uid := rpc.PrincipalFrom(caller.Principal).UID
-	if uid == 0 {
+	who := rpc.PrincipalFrom(caller.Principal)
+	if who.UID == 0 {
 		return nil, denied("root gets its links on a full member, not over SSH")
 	}
 	key, _ := ssh.ParsePublicKey(login.Key) // sshCaller has accepted it
-	link := &command.MetaLogin{User: login.User, LocalUid: uid, KeyHash: account.KeyHash(key)}
+	link := &command.MetaLogin{User: login.User, LocalUid: who.UID, KeyHash: account.KeyHash(key)}
+	link.KeyName = string(who.Key())
 	until := now + (dc.WebLinkLife + dc.WebSessionLife).Milliseconds()
 	if cert, ok := key.(*ssh.Certificate); ok {
 		link.KeyHash, link.AuthorityHash = account.KeyHash(cert.Key), account.KeyHash(cert.SignatureKey)

@@ -28,7 +28,7 @@ type state struct {
 	change *command.MetaChangeAuth
 	before *baseline // nil until the gate of 0.13 is open
 
-	format013, format015 error // not nil while that gate is closed
+	format013, format015, format016 error // not nil while that gate is closed
 }
 
 func newState(a *command.MetaAuth) *state {

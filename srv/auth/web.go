@@ -52,7 +52,7 @@ func linkFor(r storage.Reader, p dc.Principal, now int64) (*command.MetaLogin, e
 	for _, parent := range liveLogins(r, p.Node, now) {
 		if parent.Id == p.Via.Login && parent.Web == nil {
 			link.User, link.LocalUid, link.Only, link.Web.Parent = parent.User, parent.LocalUid, parent.Only, parent.Id
-			link.ExpiresMs = min(link.ExpiresMs, parent.ExpiresMs)
+			link.ExpiresMs, link.KeyName = min(link.ExpiresMs, parent.ExpiresMs), parent.KeyName
 			return link, nil
 		}
 	}

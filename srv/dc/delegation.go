@@ -2,6 +2,8 @@ package dc
 
 import (
 	"encoding/binary"
+	"fmt"
+	"strings"
 	"time"
 )
 
@@ -75,7 +77,21 @@ type Delegation struct {
 	// SSH says that User has logged in by SSH. With a job, the caller is the task of that session. Without one it is the
 	// gateway's member, which has had the request from the user's client.
 	SSH bool `json:",omitempty"`
+	// Key has made the login or the SSH session. It is set only for a shared account.
+	Key KeyName `json:",omitempty"`
 }
+
+// A KeyName tells the people of a shared account apart. It is the quoted comment of an SSH key, and then its
+// fingerprint: "ada@laptop" SHA256:....
+type KeyName string
+
+// NameKey takes any text as the comment.
+func NameKey(comment, fingerprint string) KeyName {
+	return KeyName(fmt.Sprintf("%.80q %s", comment, fingerprint))
+}
+
+// Fingerprint identifies the key, whose comment may change. It is empty for the empty name.
+func (k KeyName) Fingerprint() string { return string(k[strings.LastIndexByte(string(k), ' ')+1:]) }
 
 // A Grant allows reading a path below /dc with all below it, and changing it if Write is set.
 type Grant struct {
@@ -124,6 +140,14 @@ func (p Principal) AtSSHGateway() bool {
 	return p.Via != nil && p.Via.SSH && p.Job == "" && !p.Via.Worker
 }
 
+// Key is that of the person who acts, if p is a shared account. Otherwise it is empty.
+func (p Principal) Key() KeyName {
+	if p.Via == nil {
+		return ""
+	}
+	return p.Via.Key
+}
+
 // NeedsModes tells whether a service must check modes for p, because no trusted kernel has done so.
 func (p Principal) NeedsModes() bool { return p.Via != nil && (p.Via.Worker || p.Via.Unchecked) }
 
@@ -136,7 +160,7 @@ func (p Principal) Identity() string {
 	for _, g := range p.Groups {
 		b = binary.AppendUvarint(b, uint64(g))
 	}
-	// A login's id and a job's version determine the rest of the delegation, except for these flags.
+	// A login's id and a job's version determine the rest of the delegation, except for these flags and the key.
 	if v := p.Via; v != nil {
 		flags := byte(1)
 		for i, set := range [...]bool{v.Narrowed, v.Admin, v.Unchecked, v.Anonymous, v.Web, v.Worker, v.Believed} {
@@ -145,9 +169,10 @@ func (p Principal) Identity() string {
 			}
 		}
 		b = append(b, flags)
-		for _, n := range [...]uint64{uint64(v.Subject), v.Login, v.JobID, uint64(v.Version)} {
+		for _, n := range [...]uint64{uint64(v.Subject), v.Login, v.JobID, uint64(v.Version), uint64(len(v.Key))} {
 			b = binary.AppendUvarint(b, n)
 		}
+		b = append(b, v.Key...)
 	} else {
 		b = append(b, 0)
 	}

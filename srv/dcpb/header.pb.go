@@ -167,6 +167,7 @@ type Delegation struct {
 	Believed      bool                   `protobuf:"varint,13,opt,name=believed,proto3" json:"believed,omitempty"`
 	Narrowed      bool                   `protobuf:"varint,14,opt,name=narrowed,proto3" json:"narrowed,omitempty"`
 	Ssh           bool                   `protobuf:"varint,15,opt,name=ssh,proto3" json:"ssh,omitempty"`
+	Key           string                 `protobuf:"bytes,16,opt,name=key,proto3" json:"key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -304,6 +305,13 @@ func (x *Delegation) GetSsh() bool {
 		return x.Ssh
 	}
 	return false
+}
+
+func (x *Delegation) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
 }
 
 // Grant is a dc.Grant.
@@ -676,7 +684,7 @@ const file_header_proto_rawDesc = "" +
 	"\x03via\x18\b \x01(\v2\x11.dc.v1.DelegationR\x03via\x12\x15\n" +
 	"\x05umask\x18\x82\x01 \x01(\rR\x05umask\x12\x18\n" +
 	"\aby_path\x18\x83\x01 \x01(\bR\x06byPath\x12$\n" +
-	"\rkernel_groups\x18\x84\x01 \x03(\rR\fkernelGroups\"\x83\x03\n" +
+	"\rkernel_groups\x18\x84\x01 \x03(\rR\fkernelGroups\"\x95\x03\n" +
 	"\n" +
 	"Delegation\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x18\n" +
@@ -694,7 +702,8 @@ const file_header_proto_rawDesc = "" +
 	"\x06worker\x18\f \x01(\bR\x06worker\x12\x1a\n" +
 	"\bbelieved\x18\r \x01(\bR\bbelieved\x12\x1a\n" +
 	"\bnarrowed\x18\x0e \x01(\bR\bnarrowed\x12\x10\n" +
-	"\x03ssh\x18\x0f \x01(\bR\x03ssh\"1\n" +
+	"\x03ssh\x18\x0f \x01(\bR\x03ssh\x12\x10\n" +
+	"\x03key\x18\x10 \x01(\tR\x03key\"1\n" +
 	"\x05Grant\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
 	"\x05write\x18\x02 \x01(\bR\x05write\"\x84\x02\n" +

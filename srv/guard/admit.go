@@ -196,8 +196,12 @@ func (h hook) asDaemon(ctx context.Context) context.Context {
 	return dc.WithPrincipal(ctx, dc.System(h.cfg.Self))
 }
 
-// refuse audits a refusal. who may be a mere claim.
+// refuse audits a refusal. who may be a mere claim, so the line names no key.
 func (h hook) refuse(who dc.Principal, method string, err error) error {
+	if who.Key() != "" {
+		via := *who.Via
+		via.Key, who.Via = "", &via
+	}
 	name := strings.Replace(method[strings.LastIndexByte(method, '.')+1:], "/", ".", 1)
 	if errors.Is(err, dc.Denied) {
 		h.cfg.Audit(dc.AuditEvent{Who: who, Act: "call", Path: name, Result: err.Error()})

@@ -138,6 +138,13 @@ func (c *Config) auditHost(p dc.Principal, name string, err error) {
 	c.Audit(dc.AuditEvent{Who: p, Act: "host", Path: pathOf(name), Result: result})
 }
 
+// auditShared records what a person of a shared account has done to a job. The job's owner does not tell who that was.
+func (c *Config) auditShared(p dc.Principal, act, path string, err error) {
+	if p.Key() != "" {
+		c.Audit(dc.AuditEvent{Who: p, Act: act, Path: path, Result: dc.AuditResult(err)})
+	}
+}
+
 func (c *Config) admitConfigure(p dc.Principal, changes bool) error {
 	const ctl = tree + "/.dc/ctl"
 	if !changes {
@@ -175,7 +182,7 @@ func (t *term) admitControl(ctx context.Context, p dc.Principal, c *work.Control
 	if err != nil || j == nil {
 		return nil, nil, cmp.Or(err, error(dc.Errorf(dc.NotFound, op, "", "the job is gone")))
 	}
-	file := controlFile(c, j)
+	file := controlFile(c, j.Name)
 	if err := cmp.Or(t.cfg.Auth.Authorize(p, dc.VerbWrite, file), checkOwner(p, j.Name, j.Owner)); err != nil {
 		return nil, nil, err
 	}
@@ -240,12 +247,12 @@ func versionRunBy(c *work.Control, j *work.Job) uint32 {
 }
 
 // controlFile is the path at which a line is written.
-func controlFile(c *work.Control, j *work.Job) string {
+func controlFile(c *work.Control, name string) string {
 	switch {
 	case c.Task != nil && c.Verb != work.Control_MOVE:
-		return pathOf(j.Name, "tasks", fmt.Sprint(*c.Task), "ctl")
+		return pathOf(name, "tasks", fmt.Sprint(*c.Task), "ctl")
 	case c.Task == nil && c.Verb == work.Control_FORGET:
-		return pathOf(j.Name)
+		return pathOf(name)
 	}
-	return pathOf(j.Name, "ctl")
+	return pathOf(name, "ctl")
 }

@@ -82,6 +82,8 @@ func (s *Attempts) checkWidening(p dc.Principal, t *driver.Task) error {
 		}
 	case p.Job != "" && v.JobID == t.Attempt.Job && v.Version == via(target).Version:
 		return nil // a task of the same spec
+	case target.Key() != "" && target.Key().Fingerprint() != p.Key().Fingerprint() && !privileged(p):
+		return dc.Errorf(dc.Denied, "", "", "the task acts under the key %s, so no other may enter it", target.Key())
 	case target.InSSHSession() && p.Job != "" && !p.InSSHSession():
 		return dc.Errorf(dc.Denied, "", "", "the task is an SSH session, so no other job may enter it")
 	case t.IsWorkspace() && p.Job != "": // the caller may be a login with a restricted key

@@ -105,7 +105,7 @@ func (s *Service) resubmit(
 	v.ByRoot = was.ByRoot && s.cfg.byRoot(by.Principal, spec)
 	v.AnyLocal = was.AnyLocal && s.cfg.mayBeAnybody(by.Principal)
 	v.Delegation = v.Delegation.OrOwner(j.Owner)
-	v.Delegation.SshUser = ""
+	v.Delegation.SshUser, v.Delegation.SshKey = "", ""
 	v.Delegation.Subject, v.Delegation.Withdrawal = by.Via.Subject, by.withdrawal
 	v.Delegation.Contained = v.Delegation.Contained || !spec.Host && s.cfg.Auth.Rules().Enforce()
 	c := &command.JobsSubmit{

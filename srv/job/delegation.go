@@ -85,7 +85,7 @@ func (t *term) admitSubmission(ctx context.Context, p dc.Principal, name string,
 		if err := t.cfg.Formats.Check(dc.Format014); err != nil {
 			return by, nil, err
 		}
-		d.SshUser, d.Contained = v.User, true
+		d.SshUser, d.SshKey, d.Contained = v.User, string(v.Key), true
 	}
 	if d.Parents, err = parentsOf(rules, p); err != nil {
 		return by, nil, err

@@ -206,6 +206,7 @@ func (s *Service) Submit(ctx context.Context, r *dcpb.JobsSubmitRequest) (*dcpb.
 	if err == nil {
 		releaseSources(ctx)
 	}
+	s.cfg.auditShared(sub.who, "submit", pathOf(cmp.Or(res.GetName(), sub.Name)), err)
 	if sub.spec.Host {
 		s.cfg.auditHost(sub.who, cmp.Or(res.GetName(), sub.Name), err)
 	}
@@ -308,10 +309,12 @@ func (s *Service) Control(ctx context.Context, r *dcpb.JobsControlRequest) (*dcp
 	case work.Control_STOP, work.Control_KILL, work.Control_SCALE, work.Control_ROLLBACK:
 		releaseSources = t.prepareRelease(control.Job)
 	}
+	file := controlFile(control, t.nameOf(control.Job)) // the command may remove the job
 	_, err = t.do(ctx, rpc.RequestID(r.Header), &command.JobsCommand{Uid: p.UID, Op: &command.JobsCommand_Control{Control: control}})
 	if err == nil {
 		releaseSources(ctx)
 	}
+	s.cfg.auditShared(p, work.Word(r.Control.Verb), file, err)
 	if spec != nil && spec.Host {
 		s.cfg.auditHost(p, j.Name, err)
 	}

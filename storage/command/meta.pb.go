@@ -3272,6 +3272,7 @@ type MetaUser struct {
 	NeverHadKeys  bool              `protobuf:"varint,9,opt,name=never_had_keys,json=neverHadKeys,proto3" json:"never_had_keys,omitempty"`
 	Passwords     []*MetaCredential `protobuf:"bytes,10,rep,name=passwords,proto3" json:"passwords,omitempty"`
 	Identity      *MetaIdentity     `protobuf:"bytes,11,opt,name=identity,proto3" json:"identity,omitempty"`
+	Shared        bool              `protobuf:"varint,12,opt,name=shared,proto3" json:"shared,omitempty"` // each key is another person's; behind the gate of 0.16
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3381,6 +3382,13 @@ func (x *MetaUser) GetIdentity() *MetaIdentity {
 		return x.Identity
 	}
 	return nil
+}
+
+func (x *MetaUser) GetShared() bool {
+	if x != nil {
+		return x.Shared
+	}
+	return false
 }
 
 // MetaUserGroup is a file of /dc/auth/groups.
@@ -3555,6 +3563,7 @@ type MetaLogin struct {
 	AuthorityHash []byte          `protobuf:"bytes,12,opt,name=authority_hash,json=authorityHash,proto3" json:"authority_hash,omitempty"` // SHA-256 of the key that has signed the certificate of key_hash
 	Identity      *MetaIdentity   `protobuf:"bytes,13,opt,name=identity,proto3" json:"identity,omitempty"`                                // in place of a key
 	OidcClient    string          `protobuf:"bytes,14,opt,name=oidc_client,json=oidcClient,proto3" json:"oidc_client,omitempty"`          // for which the provider has vouched for the identity
+	KeyName       string          `protobuf:"bytes,15,opt,name=key_name,json=keyName,proto3" json:"key_name,omitempty"`                   // a dc.KeyName, if the user was shared; behind the gate of 0.16
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3683,6 +3692,13 @@ func (x *MetaLogin) GetIdentity() *MetaIdentity {
 func (x *MetaLogin) GetOidcClient() string {
 	if x != nil {
 		return x.OidcClient
+	}
+	return ""
+}
+
+func (x *MetaLogin) GetKeyName() string {
+	if x != nil {
+		return x.KeyName
 	}
 	return ""
 }
@@ -4326,7 +4342,7 @@ const file_meta_proto_rawDesc = "" +
 	"\n" +
 	"created_ms\x18\x06 \x01(\x03R\tcreatedMs\x12\x14\n" +
 	"\x05maker\x18\a \x01(\tR\x05maker\x12\x19\n" +
-	"\bmaker_id\x18\b \x01(\x04R\amakerId\"\x85\x03\n" +
+	"\bmaker_id\x18\b \x01(\x04R\amakerId\"\x9d\x03\n" +
 	"\bMetaUser\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x15\n" +
 	"\x03uid\x18\x02 \x01(\rH\x00R\x03uid\x88\x01\x01\x12\x15\n" +
@@ -4339,7 +4355,8 @@ const file_meta_proto_rawDesc = "" +
 	"\x0enever_had_keys\x18\t \x01(\bR\fneverHadKeys\x12;\n" +
 	"\tpasswords\x18\n" +
 	" \x03(\v2\x1d.dc.command.v1.MetaCredentialR\tpasswords\x127\n" +
-	"\bidentity\x18\v \x01(\v2\x1b.dc.command.v1.MetaIdentityR\bidentityB\x06\n" +
+	"\bidentity\x18\v \x01(\v2\x1b.dc.command.v1.MetaIdentityR\bidentity\x12\x16\n" +
+	"\x06shared\x18\f \x01(\bR\x06sharedB\x06\n" +
 	"\x04_uidB\x06\n" +
 	"\x04_gidB\x0f\n" +
 	"\r_max_priority\"O\n" +
@@ -4356,7 +4373,7 @@ const file_meta_proto_rawDesc = "" +
 	"\n" +
 	"put_groups\x18\x05 \x03(\v2\x1c.dc.command.v1.MetaUserGroupR\tputGroups\x12#\n" +
 	"\rdelete_groups\x18\x06 \x03(\tR\fdeleteGroups\x12(\n" +
-	"\x10revoke_tokens_of\x18\a \x03(\rR\x0erevokeTokensOf\"\xb0\x03\n" +
+	"\x10revoke_tokens_of\x18\a \x03(\rR\x0erevokeTokensOf\"\xcb\x03\n" +
 	"\tMetaLogin\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1b\n" +
 	"\tlocal_uid\x18\x02 \x01(\rR\blocalUid\x12\x12\n" +
@@ -4374,7 +4391,8 @@ const file_meta_proto_rawDesc = "" +
 	"\x0eauthority_hash\x18\f \x01(\fR\rauthorityHash\x127\n" +
 	"\bidentity\x18\r \x01(\v2\x1b.dc.command.v1.MetaIdentityR\bidentity\x12\x1f\n" +
 	"\voidc_client\x18\x0e \x01(\tR\n" +
-	"oidcClient\"\xe9\x01\n" +
+	"oidcClient\x12\x19\n" +
+	"\bkey_name\x18\x0f \x01(\tR\akeyName\"\xe9\x01\n" +
 	"\x0eMetaWebSession\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\x12\x12\n" +
 	"\x04link\x18\x02 \x01(\bR\x04link\x12\x1b\n" +

@@ -130,17 +130,19 @@ func TestLoggingInGuide(t *testing.T) {
 }
 
 // withColleague returns a page on which Bob follows all of the guide while Ada's application runs, before she cleans
-// up. He has a laptop, a password and a page of his own, so that each would notice the other's.
+// up. He has a laptop, a password and a page of his own, so that each would notice the other's. Only Ada goes on
+// to work in a team.
 func withColleague(t *testing.T, guide string) (page string) {
 	text, err := os.ReadFile(guide)
 	if err != nil {
 		t.Fatal(err)
 	}
 	ada, cleanUp, _ := strings.Cut(string(text), "## Clean up")
+	alone, _, _ := strings.Cut(string(text), "## Work as a team")
 	bob := strings.NewReplacer(
 		"mkdir auth/users/ada", "mkdir auth/users/bob; echo uid 71002 > auth/users/bob/ctl", // for the name of his job
 		"ada", "bob", "sesame", "simsim", "version", "edition", "Hello", "Howdy",
-		"JOB        ACTION", "JOB               ACTION", "hello-web  ", "hello-web-u71002  ").Replace(string(text))
+		"JOB        ACTION", "JOB               ACTION", "hello-web  ", "hello-web-u71002  ").Replace(alone)
 	const (
 		toBob = "```sh\nfirst=$HOME HOME=$HOME/second; mkdir ~\n```\n"
 		toAda = "```sh\nHOME=$first; ls \"$DC_MOUNT\"/{jobs,auth/secrets} | grep ^hello\n" +

@@ -24,7 +24,7 @@ func (p *Placed) Principal() dc.Principal {
 		Via: &dc.Delegation{
 			Subject: d.Subject, JobID: p.Job, Version: p.Version, Parents: d.Parents,
 			Narrowed: p.Narrowed || len(p.Mounts) > 0, Only: Grants(p.Mounts),
-			User: d.SshUser, SSH: d.SshUser != "",
+			User: d.SshUser, SSH: d.SshUser != "", Key: dc.KeyName(d.SshKey),
 		},
 	}
 }

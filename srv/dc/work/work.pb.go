@@ -5052,6 +5052,7 @@ type Delegation struct {
 	Narrowed      bool                   `protobuf:"varint,4,opt,name=narrowed,proto3" json:"narrowed,omitempty"`             // its submitter had mounts or `login --only`
 	Withdrawal    uint64                 `protobuf:"varint,5,opt,name=withdrawal,proto3" json:"withdrawal,omitempty"`         // the serial of the latest withdrawal from the subject that it takes into account
 	SshUser       string                 `protobuf:"bytes,6,opt,name=ssh_user,json=sshUser,proto3" json:"ssh_user,omitempty"` // the user whose SSH session the job is; behind the gate of 0.14
+	SshKey        string                 `protobuf:"bytes,7,opt,name=ssh_key,json=sshKey,proto3" json:"ssh_key,omitempty"`    // the dc.KeyName of that session, if its user was shared; behind the gate of 0.16
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5124,6 +5125,13 @@ func (x *Delegation) GetWithdrawal() uint64 {
 func (x *Delegation) GetSshUser() string {
 	if x != nil {
 		return x.SshUser
+	}
+	return ""
+}
+
+func (x *Delegation) GetSshKey() string {
+	if x != nil {
+		return x.SshKey
 	}
 	return ""
 }
@@ -6189,7 +6197,7 @@ const file_work_proto_rawDesc = "" +
 	"\x06stdout\x18\x01 \x01(\fR\x06stdout\x12\x16\n" +
 	"\x06stderr\x18\x02 \x01(\fR\x06stderr\x12\x17\n" +
 	"\x04exit\x18\x03 \x01(\x05H\x00R\x04exit\x88\x01\x01B\a\n" +
-	"\x05_exit\"\xb5\x01\n" +
+	"\x05_exit\"\xce\x01\n" +
 	"\n" +
 	"Delegation\x12\x18\n" +
 	"\asubject\x18\x01 \x01(\rR\asubject\x12\x18\n" +
@@ -6199,7 +6207,8 @@ const file_work_proto_rawDesc = "" +
 	"\n" +
 	"withdrawal\x18\x05 \x01(\x04R\n" +
 	"withdrawal\x12\x19\n" +
-	"\bssh_user\x18\x06 \x01(\tR\asshUser\"\x90\x03\n" +
+	"\bssh_user\x18\x06 \x01(\tR\asshUser\x12\x17\n" +
+	"\assh_key\x18\a \x01(\tR\x06sshKey\"\x90\x03\n" +
 	"\x06Placed\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x10\n" +
 	"\x03job\x18\x02 \x01(\x04R\x03job\x12\x12\n" +

@@ -77,7 +77,7 @@ func (c call) admit(ctx context.Context) (uid uint32, _ error) {
 	u, err := c.user(ctx)
 	if err == nil {
 		c.audit(u.Principal, "login "+c.Login.User, "ok with "+describeKey(c.Login.Key))
-		c.noteLogin(u.UID)
+		c.noteLogin(u)
 	}
 	return u.UID, err
 }

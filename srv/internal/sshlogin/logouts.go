@@ -19,19 +19,22 @@ type connection struct{ client, server string }
 type openLogin struct {
 	user string
 	uid  uint32
+	key  dc.KeyName
 }
 
-func (c call) noteLogin(uid uint32) {
+func (c call) noteLogin(u user) {
 	c.logins.mu.Lock()
 	defer c.logins.mu.Unlock()
-	c.logins.all[connection{c.Client, c.Server}] = openLogin{c.Login.User, uid}
+	c.logins.all[connection{c.Client, c.Server}] = openLogin{c.Login.User, u.UID, u.Key()}
 }
 
 func (c call) auditLogout(uid uint32, result string) {
 	c.logins.mu.Lock()
 	defer c.logins.mu.Unlock()
-	delete(c.logins.all, connection{c.Client, c.Server})
-	who := dc.Principal{Node: c.Env.Node, UID: uid, Via: &dc.Delegation{User: c.Login.User}}
+	at := connection{c.Client, c.Server}
+	key := c.logins.all[at].key // empty if an earlier daemon has admitted it
+	delete(c.logins.all, at)
+	who := dc.Principal{Node: c.Env.Node, UID: uid, Via: &dc.Delegation{User: c.Login.User, Key: key}}
 	c.audit(who, "logout "+shownName(c.Login.User), result)
 }
 

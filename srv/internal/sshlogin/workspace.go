@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"net"
@@ -21,7 +22,7 @@ import (
 
 const listPage = 100
 
-// A workspace is the job that a user's connections share.
+// A workspace is the job that a user's connections share. A shared account has one for each key.
 type workspace struct {
 	*work.Job
 	spec []byte
@@ -74,7 +75,7 @@ func (c call) findWorkspace(ctx context.Context, u user) (*workspace, error) {
 			}
 			if first, err := c.firstVersion(ctx, j.Id); err != nil {
 				return nil, err
-			} else if c.isSession(first) {
+			} else if c.isSession(first) && dc.KeyName(first.Delegation.SshKey).Fingerprint() == u.Key().Fingerprint() {
 				return &workspace{j, first.Spec}, nil
 			}
 		}
@@ -86,6 +87,9 @@ func (c call) findWorkspace(ctx context.Context, u user) (*workspace, error) {
 
 func (c call) submitWorkspace(ctx context.Context, u user) error {
 	name := c.workspaceName()
+	if key := u.Key(); key != "" {
+		name += fmt.Sprintf("-%.4x", sha256.Sum256([]byte(key.Fingerprint())))
+	}
 	switch _, err := c.Jobs.Named(ctx, name); {
 	case errors.Is(err, dc.NotFound):
 		// A registration in /dc/svc can have the name too. Any other cause of a failure will show again.
@@ -98,7 +102,7 @@ func (c call) submitWorkspace(ctx context.Context, u user) error {
 	if w, err := c.findWorkspace(ctx, u); w != nil || err != nil { // another gateway was faster
 		return err
 	}
-	return c.submit(ctx, u, name+"-"+c.Start.Session)
+	return c.submit(ctx, u, c.workspaceName()+"-"+c.Start.Session)
 }
 
 // removeWorkspace frees the name of a workspace that has ended, and says what its user has lost.

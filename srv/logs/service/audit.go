@@ -75,6 +75,9 @@ func (s *Service) Audit(e dc.AuditEvent) {
 	result := cmp.Or(e.Result, "ok")
 	text = fmt.Appendf(text, ": %.*s (uid %d on %s, pid %d)", maxAuditText, result, e.Who.UID, node, e.Who.PID)
 	text = urlCredentials.ReplaceAll(text, []byte("://[hidden]@"))
+	if key := e.Who.Key(); key != "" { // it comes last, where no text of a user can stand
+		text = fmt.Appendf(text, " by key %.*s", maxAuditText, key)
+	}
 	level := logs.Warn
 	if result == "ok" || result == "started" || strings.HasPrefix(result, "ok ") {
 		level = logs.Notice
