@@ -41,6 +41,11 @@ func (t *Task) IsWorkspace() bool {
 	return t.Via != nil && t.Via.SSH && t.Spec != nil && t.Spec.Private
 }
 
+// ReachesOwnServices tells whether the task connects to each service that it looks up, with the rights of its owner.
+func (t *Task) ReachesOwnServices() bool {
+	return t.IsWorkspace() || t.Spec != nil && t.Spec.Sbatch.OwnServices
+}
+
 // provideLogin gives the sandbox of an SSH session its programs, and checks the values for its account.
 func (p *Process) provideLogin() error {
 	s := p.Task().Spec

@@ -29,6 +29,8 @@ type Sbatch struct {
 
 	Signal Warning
 	Mount  string // where the submitter has /dc, if that is elsewhere
+
+	OwnServices bool // its tasks reach services by name as a workspace does
 }
 
 // A Warning is the signal that a job gets before its time limit. Its Number is 0 if there is none.
@@ -59,6 +61,7 @@ func (b *Sbatch) keys() []key {
 		{"sbatch.signal", scalar(textForm, &b.Signal, parseWarning, Warning.String), "[B:]SIGNAL[@SECONDS] before time"},
 		{"sbatch.begin", scalar(textForm, &b.BeginMs, parseBegin, formatBegin), "no task starts before this time"},
 		{"sbatch.mount", text(&b.Mount, checkTarget), "another path at which tasks find /dc"},
+		{"sbatch.own-services", boolean(&b.OwnServices), "tasks reach the owner's private services by name"},
 	}
 }
 
@@ -121,6 +124,8 @@ func (p *parser) checkSbatch() error {
 		return refuse(where, "sbatch.nodes needs the same count, together and distinct, and no array")
 	case b.Nodes == 1 && s.Count > 1 && !b.Array:
 		return refuse(where, "a job of sbatch with several tasks needs sbatch.array or sbatch.nodes")
+	case b.OwnServices && (!s.Egress || len(s.Connect)+len(s.Hosts) > 0):
+		return refuse(where, "sbatch.own-services needs network: private and egress: true, and no connect or hosts")
 	case b.Tasks < b.Nodes || b.TasksPerNode > 0 && b.Tasks > b.Nodes*b.TasksPerNode:
 		return refuse(where, "sbatch: %d tasks cannot be laid out on %d nodes", b.Tasks, b.Nodes)
 	}

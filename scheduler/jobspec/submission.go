@@ -114,8 +114,10 @@ func ReadWithTrees(text []byte, format012 dc.Gate, trees []string) (*Submission,
 	if kept.spec.HasSnapshot() {
 		sub.Key015 = "volumes: a snapshot of a disk"
 	}
-	if _, said := kept.seen["poll"]; said {
-		sub.Key016 = "poll"
+	for _, name := range []string{"poll", "sbatch.own-services"} {
+		if _, said := kept.seen[name]; said {
+			sub.Key016 = name
+		}
 	}
 	if kept.spec.MetricsPath != "" || kept.newMetrics {
 		sub.Key016 = "metrics: path"

@@ -37,7 +37,7 @@ func (s *Service) SignJob(ctx context.Context, req *dcpb.AuthJobRequest) (*dcpb.
 		return nil, dc.Errorf(dc.Denied, op, "", "job %d has no task on node %s", req.Job, p.Node)
 	}
 	job := pki.Job{Name: placed[at].Name, ID: req.Job, UID: placed[at].Owner.GetUid(), Node: p.Node}
-	job.Host = placed[at].Host
+	job.Host, job.OwnServices = placed[at].Host, placed[at].OwnServices
 	if req.Ssh {
 		if !job.IsSSHGateway() {
 			return nil, dc.Errorf(dc.Denied, op, "", "job %s is not the SSH gateway", job.Name)

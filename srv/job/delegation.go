@@ -17,8 +17,9 @@ import (
 // A submitter is a caller with all that limits the specs it may run. The mounts of a task are in Via.Only.
 type submitter struct {
 	dc.Principal
-	secrets    []string // of a task
-	withdrawal uint64   // in the delegation of a task
+	secrets     []string // of a task
+	withdrawal  uint64   // in the delegation of a task
+	ownServices bool     // in the spec of a task
 }
 
 // submitter looks up the spec of a caller that is a task. The job may have ended since: a file is submitted some time
@@ -43,7 +44,15 @@ func (t *term) submitter(p dc.Principal) (submitter, error) {
 		return submitter{}, err
 	}
 	v.Narrowed, v.Only, p.Via = len(spec.Mounts) > 0, work.Grants(spec.ReachFor(p.UID)), &v
-	return submitter{Principal: p, secrets: spec.Secrets, withdrawal: kept.Delegation.GetWithdrawal()}, nil
+	return submitter{
+		Principal: p, secrets: spec.Secrets, withdrawal: kept.Delegation.GetWithdrawal(),
+		ownServices: spec.Sbatch.OwnServices,
+	}, nil
+}
+
+// reachesOwnServices tells whether the caller may have a job connect to all private services of its user.
+func (by submitter) reachesOwnServices() bool {
+	return by.ownServices || by.InSSHSession() || by.Job == "" && !via(by.Principal).Narrowed
 }
 
 // admitSubmission checks a new spec for a job of a name, which may be empty. The delegation is nil if it would say
@@ -145,6 +154,10 @@ func (c *Config) checkSpec(ctx context.Context, by submitter, name string, spec 
 	}
 	if err := cmp.Or(c.checkUser(by.Principal, spec), c.checkDevices(by.Principal, spec)); err != nil {
 		return err
+	}
+	if spec.Sbatch.OwnServices && !by.reachesOwnServices() {
+		return dc.Errorf(dc.Denied, "", "", "sbatch.own-services: a login with --only, or a job that does not reach "+
+			"its owner's private services itself, cannot pass that on")
 	}
 	// A name with a tag is judged by the files that it may stand for.
 	images := spec.ImagePathsFor(by.UID)

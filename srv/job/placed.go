@@ -62,6 +62,7 @@ func placed(rules *policy.Rules, v *scheduler.Version) *work.Placed {
 		Job: j.Id, Name: j.Name, Version: v.Record.Number, Owner: presentOwner(rules, j.Owner),
 		Delegation: v.Record.Delegation.OrOwner(j.Owner), Host: v.Host,
 		Mounts: v.ReachFor(j.Owner.GetUid()), Narrowed: len(v.Mounts) > 0,
+		OwnServices: isWorkspace(v.Record, v.Spec) || v.Spec.Sbatch.OwnServices,
 	}
 }
 

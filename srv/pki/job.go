@@ -33,9 +33,11 @@ type Job struct {
 	Host bool // its tasks have no sandbox, which only administrators may ask for; OU=host
 	// SSH says that the job is the SSH gateway, and that UID is the user for whom it connects; OU=ssh
 	SSH bool `json:",omitempty"`
+	// OwnServices says that the private services of its owner take the job without an accept; OU=own-services
+	OwnServices bool `json:",omitempty"`
 }
 
-const hostUnit, sshUnit = "host", "ssh"
+const hostUnit, sshUnit, ownServicesUnit = "host", "ssh", "own-services"
 
 // IsSSHGateway tells whether the job is the one that takes the cluster's SSH connections.
 func (j Job) IsSSHGateway() bool { return j.Name == sshwire.GatewayJob && j.UID == 0 && j.Host }
@@ -83,6 +85,8 @@ func (a *Authority) IssueJob(csrDER []byte, job Job, now time.Time) (certDER []b
 		template.Subject.OrganizationalUnit = []string{hostUnit}
 	} else if job.SSH {
 		template.Subject.OrganizationalUnit = []string{sshUnit}
+	} else if job.OwnServices {
+		template.Subject.OrganizationalUnit = []string{ownServicesUnit}
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, a.cert, csr.PublicKey, a.key)
 	return der, dc.Wrap(err, "sign certificate", job.Name)
@@ -117,6 +121,9 @@ func VerifyJob(leaf *x509.Certificate, authorities []*x509.Certificate, cluster 
 	if err := errors.Join(badUID, badID, badNode); err != nil {
 		return Job{}, fmt.Errorf("the certificate of job %s: %w", s.CommonName, err)
 	}
-	host, ssh := slices.Contains(s.OrganizationalUnit, hostUnit), slices.Contains(s.OrganizationalUnit, sshUnit)
-	return Job{Name: s.CommonName, ID: id, UID: uint32(uid), User: user, Node: node, Host: host, SSH: ssh}, nil
+	has := func(unit string) bool { return slices.Contains(s.OrganizationalUnit, unit) }
+	return Job{
+		Name: s.CommonName, ID: id, UID: uint32(uid), User: user, Node: node,
+		Host: has(hostUnit), SSH: has(sshUnit), OwnServices: has(ownServicesUnit),
+	}, nil
 }

@@ -23,7 +23,7 @@ type request struct {
 	nodes, maxNodes, tasks, tasksPerNode, cpusPerTask int
 	memory, gpus                                      share
 	diskMiB                                           int64
-	exclusive                                         bool
+	exclusive, private                                bool
 	gpuType                                           string
 	nodelist, exclude, features                       []string
 	gpuOptions
@@ -87,6 +87,7 @@ func (r *request) options() []option {
 		{"nodelist", 'w', "NODES", "use these nodes", setHosts(&r.nodelist)},
 		{"exclude", 'x', "NODES", "do not use these nodes", setHosts(&r.exclude)},
 		{"constraint", 'C', "A[&B]", "use nodes whose labels A and B are true", r.setFeatures},
+		{"network", 0, "private", "a network like a workspace's, which reaches your private services", r.setNetwork},
 		{"time", 't', "TIME", "the time limit", setKey(&r.timeLimit, "time")},
 		{"signal", 0, "[B:]SIG[@SECONDS]", "a signal before the time limit", setText(&r.signal)},
 		{"dependency", 'd', "LIST", "afterok:ID, afternotok:ID, afterany:ID or singleton", setText(&r.dependency)},
@@ -144,7 +145,6 @@ func (r *request) ignoredOptions() []option {
 		{long: "sockets-per-node", value: "N"},
 		{long: "cores-per-socket", value: "N"},
 		{long: "gpu-freq", value: "FREQUENCY"},
-		{long: "network", value: "TYPE"},
 		{long: "spread-job"},
 		{long: "use-min-nodes"},
 		{long: "no-kill", short: 'k', value: "[off]"},
@@ -162,6 +162,14 @@ func (r *request) ignoredOptions() []option {
 		}
 	}
 	return options
+}
+
+// setNetwork ignores Slurm's own values, which tune an interconnect.
+func (r *request) setNetwork(v string) error {
+	if r.private = v == "private"; !r.private {
+		r.ignored = append(r.ignored, "--network")
+	}
+	return nil
 }
 
 func (r *request) setNodes(v string) error {

@@ -54,7 +54,7 @@ func (o *stepOptions) options(e *Env) []option {
 
 // stepVariables are the environment variables that stand for options of srun.
 var stepVariables = map[string]string{
-	"SRUN_CPUS_PER_TASK": "cpus-per-task", "SRUN_EXPORT_ENV": "export",
+	"SRUN_CPUS_PER_TASK": "cpus-per-task", "SRUN_EXPORT_ENV": "export", "SLURM_NETWORK": "network",
 	"SLURM_KILL_BAD_EXIT": "kill-on-bad-exit", "SLURM_MPI_TYPE": "mpi", "SLURM_WAIT": "wait",
 }
 

@@ -124,6 +124,10 @@ func (e *Env) translate(ctx context.Context, r *request, a *allocation) (specTex
 		"requeue": strconv.FormatBool(!r.noRequeue), "singleton": strconv.FormatBool(singleton),
 		"signal": r.signal, "mount": where.mount,
 	}
+	if r.private {
+		spec.add("network: private\negress: true")
+		section["own-services"] = "true"
+	}
 	if !r.begin.IsZero() {
 		section["begin"] = r.begin.UTC().Format(time.RFC3339)
 	}

@@ -32,7 +32,7 @@ type session struct {
 	task    *driver.Task
 	conn    *net.UnixConn
 	settle  func()
-	wanted  chan string // services that a workspace has looked up
+	wanted  chan string // services that the task has looked up; see proxy.Setup.OnDemand
 }
 
 // begin attends to a task's proxy in the background.
@@ -90,7 +90,7 @@ func (s *session) run(child **os.Process) error {
 	defer cancel()
 	context.AfterFunc(ctx, func() { s.conn.Close() })
 	senders.Go(func() { s.sendCredentials(ctx) })
-	live := s.task.Spec.HasLivePeers() || s.task.IsWorkspace()
+	live := s.task.Spec.HasLivePeers() || s.task.ReachesOwnServices()
 	if !live {
 		senders.Go(func() { s.followPeers(ctx, s.task.Spec.Connect) })
 	}
@@ -164,10 +164,15 @@ func (s *session) watch(ctx context.Context, item string) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	_, name := proxy.SplitOwner(item)
 	var watching sync.WaitGroup
+	tell := func(endpoints []proxy.Endpoint) {
+		s.send(proxy.Update{Service: &proxy.Service{Name: name, Endpoints: endpoints}})
+	}
 	watching.Go(func() {
-		s.cfg.Watch(ctx, name, func(endpoints []proxy.Endpoint) {
-			s.send(proxy.Update{Service: &proxy.Service{Name: name, Endpoints: endpoints}})
-		})
+		if s.task.ReachesOwnServices() && s.cfg.WatchOwn != nil {
+			s.cfg.WatchOwn(ctx, name, s.task.Owner.GetUid(), tell)
+		} else {
+			s.cfg.Watch(ctx, name, tell)
+		}
 	})
 	return func() { cancel(); watching.Wait() }
 }

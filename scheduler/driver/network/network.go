@@ -23,7 +23,7 @@ import (
 	"missingos/srv/pki"
 )
 
-// Config is what private networks need of their node. All fields but NodeResolver are required.
+// Config is what private networks need of their node. All fields but NodeResolver and WatchOwn are required.
 type Config struct {
 	Cluster string
 	// Host is the IP address on which proxies listen for other proxies.
@@ -41,6 +41,8 @@ type Config struct {
 	ClockOffset func() time.Duration
 	// Watch tells the endpoints of a service once they are known, and after each change, until ctx ends.
 	Watch func(ctx context.Context, name string, tell func([]proxy.Endpoint))
+	// WatchOwn is Watch for a user, to whom a name may mean a private service of its own with a longer name.
+	WatchOwn func(ctx context.Context, name string, uid uint32, tell func([]proxy.Endpoint))
 	// Placed tells whether a job has a task on a node.
 	Placed func(ctx context.Context, claim proxy.Placement) (bool, error)
 	// Note adds a line to the log of a task's job. If it tells of a connection that was refused, refused says whose.
@@ -176,7 +178,7 @@ func (n *Networks) setup(t *driver.Task) proxy.Setup {
 		Cluster: n.cfg.Cluster, Job: t.Job, Connect: s.Connect, Accept: s.Accept,
 		OwnAddress: s.HasOwnAddress(), HasGateway: needsGateway(s), Hosts: hostNames(s),
 	}
-	setup.OnDemand, setup.NodeResolver = t.IsWorkspace(), n.resolverFor(t)
+	setup.OnDemand, setup.NodeResolver = t.ReachesOwnServices(), n.resolverFor(t)
 	if s.HasLivePeers() {
 		peers := cmp.Or(t.Peers, s.Peers())
 		setup.OneOffs = s.Docker.Enabled
@@ -209,7 +211,7 @@ func (n *Networks) setup(t *driver.Task) proxy.Setup {
 
 // resolverFor starts the node's resolver if the task needs it.
 func (n *Networks) resolverFor(t *driver.Task) (address netip.AddrPort) {
-	if t.IsWorkspace() && n.cfg.NodeResolver != nil {
+	if t.ReachesOwnServices() && n.cfg.NodeResolver != nil {
 		return n.cfg.NodeResolver()
 	}
 	return address

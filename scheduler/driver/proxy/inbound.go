@@ -90,7 +90,9 @@ func decline(c *net.TCPConn, secure *tls.Conn, s status, why error) {
 // judge says why a job may not connect to one of Ports.
 func (p *proxy) judge(own, peer pki.Job, port int) error {
 	routed := peer.IsIngress() && slices.Contains(p.Ingress, port)
-	implied := routed || peer.SSH && peer.UID == own.UID || p.acceptsOneOff(own, peer)
+	// A workspace is no service. It believes whoever reaches its port, which only the gateway may.
+	byOwner := peer.UID == own.UID && (peer.SSH || peer.OwnServices && !p.OnDemand)
+	implied := routed || byOwner || p.acceptsOneOff(own, peer)
 	named := implied || slices.ContainsFunc(p.accepted(), func(item string) bool {
 		owner, name := SplitOwner(item)
 		return name == peer.Name && (owner == "" && peer.UID == own.UID || peer.OwnedBy(owner))

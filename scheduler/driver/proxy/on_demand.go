@@ -8,8 +8,8 @@ import (
 	"missingos/scheduler/internal/jobname"
 )
 
-// A workspace has no spec in which its user could name services. Its proxy asks the daemon for each one that is looked
-// up, and leaves all other names in .dc to the node's resolver.
+// A workspace or a job of srun has no spec in which its user could name services. Its proxy asks the daemon for each
+// one that is looked up, and leaves all other names in .dc to the node's resolver.
 
 // answersItself tells whether the proxy has the address for a name in .dc.
 func (p *proxy) answersItself(full string, kind dnsmessage.Type) (listed bool) {

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/binary"
@@ -210,7 +211,7 @@ func (p *proxy) reach(s *service, e Endpoint, port int) (_ leg, err error) {
 	}
 	secure := tls.Client(transport{c}, id.config(func(peer pki.Job) error {
 		switch {
-		case peer.Name != s.name:
+		case peer.Name != cmp.Or(e.Job, s.name):
 			return fmt.Errorf("job %s answers there", peer.Name)
 		case s.owner != "" && !peer.OwnedBy(s.owner):
 			return refusal(fmt.Sprintf("its owner is %s, not %s", peer.Owner(), s.owner))

@@ -153,6 +153,7 @@ type Endpoint struct {
 	Private  bool // a proxy listens there
 
 	Published string `json:",omitempty"` // the address that /dc/svc lists in place of Address
+	Job       string `json:",omitempty"` // the name of the task's job, if the service was asked for by another
 }
 
 // A Placement is the claim that a job has a task on a node.

@@ -23,7 +23,7 @@ type User struct {
 	GroupGIDs   []uint32 `json:",omitempty"` // of those groups; they count like GIDs
 	Keys        int
 	Disabled    bool
-	Shared      bool `json:",omitempty"` // each key is another person's
+	Shared      bool    `json:",omitempty"` // each key is another person's
 	MaxPriority *uint32 // nil if it is not set
 	ID          uint64  // differs from those of earlier users; 0 if an earlier release has made it
 

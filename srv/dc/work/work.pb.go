@@ -5148,8 +5148,9 @@ type Placed struct {
 	Mounts        map[string]bool        `protobuf:"bytes,7,rep,name=mounts,proto3" json:"mounts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // path below /dc: writable
 	Secrets       []string               `protobuf:"bytes,8,rep,name=secrets,proto3" json:"secrets,omitempty"`
 	Tasks         []uint32               `protobuf:"varint,9,rep,packed,name=tasks,proto3" json:"tasks,omitempty"`
-	Narrowed      bool                   `protobuf:"varint,10,opt,name=narrowed,proto3" json:"narrowed,omitempty"` // only mounts are allowed, even if there are none
-	Host          bool                   `protobuf:"varint,20,opt,name=host,proto3" json:"host,omitempty"`         // its tasks have no sandbox
+	Narrowed      bool                   `protobuf:"varint,10,opt,name=narrowed,proto3" json:"narrowed,omitempty"`                          // only mounts are allowed, even if there are none
+	Host          bool                   `protobuf:"varint,20,opt,name=host,proto3" json:"host,omitempty"`                                  // its tasks have no sandbox
+	OwnServices   bool                   `protobuf:"varint,21,opt,name=own_services,json=ownServices,proto3" json:"own_services,omitempty"` // its tasks reach the private services of its owner
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5257,6 +5258,13 @@ func (x *Placed) GetNarrowed() bool {
 func (x *Placed) GetHost() bool {
 	if x != nil {
 		return x.Host
+	}
+	return false
+}
+
+func (x *Placed) GetOwnServices() bool {
+	if x != nil {
+		return x.OwnServices
 	}
 	return false
 }
@@ -6208,7 +6216,7 @@ const file_work_proto_rawDesc = "" +
 	"withdrawal\x18\x05 \x01(\x04R\n" +
 	"withdrawal\x12\x19\n" +
 	"\bssh_user\x18\x06 \x01(\tR\asshUser\x12\x17\n" +
-	"\assh_key\x18\a \x01(\tR\x06sshKey\"\x90\x03\n" +
+	"\assh_key\x18\a \x01(\tR\x06sshKey\"\xb3\x03\n" +
 	"\x06Placed\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x10\n" +
 	"\x03job\x18\x02 \x01(\x04R\x03job\x12\x12\n" +
@@ -6223,7 +6231,8 @@ const file_work_proto_rawDesc = "" +
 	"\x05tasks\x18\t \x03(\rR\x05tasks\x12\x1a\n" +
 	"\bnarrowed\x18\n" +
 	" \x01(\bR\bnarrowed\x12\x12\n" +
-	"\x04host\x18\x14 \x01(\bR\x04host\x1a9\n" +
+	"\x04host\x18\x14 \x01(\bR\x04host\x12!\n" +
+	"\fown_services\x18\x15 \x01(\bR\vownServices\x1a9\n" +
 	"\vMountsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"g\n" +

@@ -4,12 +4,14 @@ import (
 	"context"
 	"net"
 	"slices"
+	"sync"
 
 	"missingos/scheduler/driver"
 	"missingos/scheduler/driver/network"
 	"missingos/scheduler/driver/proxy"
 	"missingos/srv/auth/authclient"
 	"missingos/srv/dc"
+	"missingos/srv/dc/ownname"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
 	"missingos/srv/guard"
@@ -25,7 +27,7 @@ func (b *set) networkTree() tree.Tree {
 		networks := network.New(dc.WithPrincipal(context.Background(), dc.System(env.Node)), network.Config{
 			Cluster: env.Cluster, Host: host, Renewed: env.Renewed, ClockOffset: env.ClockOffset,
 			Sign: authclient.New(env.Client).SignJob, Watch: b.watchEndpoints, ResolverFile: svc.HostConf,
-			NodeResolver: b.resolver.Address,
+			NodeResolver: b.resolver.Address, WatchOwn: b.watchOwnEndpoints,
 			Placed: func(ctx context.Context, claim proxy.Placement) (bool, error) {
 				return isPlaced(ctx, env.Standing, claim)
 			},
@@ -57,6 +59,39 @@ func isPlaced(ctx context.Context, standing guard.Standing, claim proxy.Placemen
 
 func (b *set) watchEndpoints(ctx context.Context, name string, tell func([]proxy.Endpoint)) {
 	b.services.Subscribe(ctx, name, func(s *dcpb.SvcService) { tell(peerEndpoints(s)) })
+}
+
+// watchOwnEndpoints follows both name and the user's own name, which a job gets if a colleague had name first.
+func (b *set) watchOwnEndpoints(ctx context.Context, name string, uid uint32, tell func([]proxy.Endpoint)) {
+	var mu sync.Mutex // also orders the calls of tell
+	var plain, own *dcpb.SvcService
+	follow := func(name string, latest **dcpb.SvcService) {
+		b.services.Subscribe(ctx, name, func(s *dcpb.SvcService) {
+			mu.Lock()
+			defer mu.Unlock()
+			if *latest = s; plain != nil && own != nil {
+				tell(endpointsFor(uid, plain, own))
+			}
+		})
+	}
+	var following sync.WaitGroup
+	following.Go(func() { follow(ownname.Of(name, uid), &own) })
+	follow(name, &plain)
+	following.Wait()
+}
+
+// endpointsFor chooses the service that a name means to a user. One that is not private has only the name that DNS
+// gives it everywhere.
+func endpointsFor(uid uint32, plain, own *dcpb.SvcService) []proxy.Endpoint {
+	owns := func(s *dcpb.SvcService) bool { return !s.Gone && s.Uid == uid }
+	all := peerEndpoints(own)
+	if owns(plain) || !owns(own) || slices.ContainsFunc(all, func(e proxy.Endpoint) bool { return !e.Private }) {
+		return peerEndpoints(plain)
+	}
+	for i := range all {
+		all[i].Job = own.Name
+	}
+	return all
 }
 
 func peerEndpoints(s *dcpb.SvcService) (all []proxy.Endpoint) {
