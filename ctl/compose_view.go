@@ -189,8 +189,8 @@ func (l *serviceLog) Write(text []byte) (int, error) {
 			out.WriteString(l.service + "-" + line)
 			continue
 		}
-		task, line, _ := strings.Cut(strings.TrimSuffix(line, "\n"), "| ")
-		_ = json.NewEncoder(&out).Encode(map[string]string{"service": l.service, "task": task, "line": line})
+		o := logObject(strings.TrimSuffix(line, "\n"))
+		_ = json.NewEncoder(&out).Encode(map[string]string{"service": l.service, "task": o.Task, "line": o.Line})
 	}
 	l.rest = l.rest[end:]
 	l.printing.Lock()

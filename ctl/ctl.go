@@ -59,6 +59,8 @@ type usageError struct{ msg string }
 
 func (e usageError) Error() string { return e.msg }
 
+func noJSON(command string) error { return usagef("%s has no JSON; leave out --json", command) }
+
 func usagef(format string, args ...any) error { return usageError{fmt.Sprintf(format, args...)} }
 
 // An exitError ends dcctl with a status of a command's own (for `call`, `lock run`, `job run`), without a message.
@@ -124,7 +126,7 @@ func Main(ctx context.Context, env *Env, args []string) int {
 	wasJSON := env.JSON
 	rest, err = parse(fs, rest, cmd.passThrough() && !cmd.keepDashes)
 	if err == nil && cmd.onlyText && env.JSON && !wasJSON {
-		err = fmt.Errorf("%s has no JSON; leave out --json", cmd.Name())
+		err = noJSON(cmd.Name())
 	}
 	rest = append(rest, command...)
 	if errors.Is(err, flag.ErrHelp) {

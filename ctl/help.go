@@ -31,7 +31,7 @@ func help(env *Env, args []string) error {
 		return writeManPages(args[1])
 	}
 	if len(args) > 0 && args[0] == "--json" {
-		return usagef("help has no JSON; leave out --json")
+		return noJSON("help")
 	}
 	if len(args) == 0 {
 		writeOverview(env.Stdout)

@@ -31,8 +31,7 @@ func imageCommands() []*Command {
 			Example: "dcctl image pull postgres:17\ndcctl image pull registry.example:5000/shop/web:v2 --plain-http",
 			Flags: func(fs *flag.FlagSet) any {
 				o := &pullFlags{}
-				fs.BoolVar(&o.PlainHTTP, "plain-http", false, "use HTTP without TLS; not needed on loopback")
-				fs.StringVar(&o.Credentials, "credentials", "", "read this `file` in place of Docker's config.json")
+				addRegistryFlags(fs, &o.pullOptions)
 				fs.StringVar(&o.Mirror, "mirror", "",
 					"ask this `URL` before Docker Hub, or with URL#only in its place; "+
 						"the default is in /dc/data/.images/mirror")

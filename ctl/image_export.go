@@ -44,8 +44,7 @@ func imagePushCommand() *Command {
 		Example: "dcctl image push shop registry.example/shop/web:2",
 		Flags: func(fs *flag.FlagSet) any {
 			o := &pullOptions{}
-			fs.BoolVar(&o.PlainHTTP, "plain-http", false, "use HTTP without TLS; not needed on loopback")
-			fs.StringVar(&o.Credentials, "credentials", "", "read this `file` in place of Docker's config.json")
+			addRegistryFlags(fs, o)
 			return o
 		},
 		Run: pushImage,
@@ -162,11 +161,9 @@ func pushImage(ctx context.Context, env *Env, opts any, args []string) error {
 	o.Credentials = cmp.Or(o.Credentials, dockerConfig(env))
 	line := env.showTransfer(&o, args[len(args)-1])
 	sentBytes, err := export.Push(ctx, target, o)
-	if line.clear(); errors.Is(err, pull.ErrDenied) {
-		err = fmt.Errorf("%w; run docker login %s, or see --credentials", err, target.Host())
-	}
+	line.clear()
 	if err != nil {
-		return fmt.Errorf("push %s: %w", target, err)
+		return transferError("push", target, err)
 	}
 	if !env.JSON {
 		fmt.Fprintln(env.Stderr, "uploaded", roundBytes(sentBytes))

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -52,14 +53,26 @@ func pullImage(ctx context.Context, env *Env, ref string, o pullOptions) (none p
 	o.Credentials = cmp.Or(o.Credentials, dockerConfig(env))
 	line := env.showTransfer(&o, ref)
 	img, err := store.Pull(ctx, parsed, o)
-	if line.clear(); errors.Is(err, pull.ErrDenied) {
-		err = fmt.Errorf("%w; run docker login %s, or see --credentials", err, parsed.Host())
-	}
+	line.clear()
 	if err != nil {
-		return none, fmt.Errorf("pull %s: %w", parsed, err)
+		return none, transferError("pull", parsed, err)
 	}
 	env.finishImage(ctx, store, ref, img)
 	return pulledImage{img.Ref.String(), img.Config, image.HealthOf(img.ConfigText), img.DownloadedBytes}, nil
+}
+
+// addRegistryFlags adds those that pull and push have in common.
+func addRegistryFlags(fs *flag.FlagSet, o *pullOptions) {
+	fs.BoolVar(&o.PlainHTTP, "plain-http", false, "use HTTP without TLS; not needed on loopback")
+	fs.StringVar(&o.Credentials, "credentials", "", "read this `file` in place of Docker's config.json")
+}
+
+// transferError says which pull or push has failed, and after a refusal what to do.
+func transferError(verb string, ref imagestore.Ref, err error) error {
+	if errors.Is(err, pull.ErrDenied) {
+		err = fmt.Errorf("%w; run docker login %s, or see --credentials", err, ref.Host())
+	}
+	return fmt.Errorf("%s %s: %w", verb, ref, err)
 }
 
 // showTransfer has a pull or a push print its warnings and its progress. The caller clears the line at the end.

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"missingos/ctl/internal/mounted"
 	"missingos/srv/dc/lazyregexp"
 )
 
@@ -38,15 +39,10 @@ type errorJSON struct {
 	Text    string `json:"text"`
 }
 
-var errorLine = lazyregexp.New(`^(\S+) (.*?)\[(\d+)\] (.*)$`)
-
 func errorObject(line string) errorJSON {
-	m := errorLine.FindStringSubmatch(line)
-	if m == nil {
-		return errorJSON{Text: line}
-	}
-	pid, _ := strconv.Atoi(m[3])
-	return errorJSON{Time: m[1], Command: m[2], PID: pid, Text: m[4]}
+	f := mounted.ParseFailure(line)
+	pid, _ := strconv.Atoi(f.Thread)
+	return errorJSON{Time: f.Time, Command: f.Command, PID: pid, Text: f.Text}
 }
 
 // A planJSON is a line of the answer of jobs/plan. Only one that places a task has Task and Node.

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"missingos/fs/synth"
-	"missingos/scheduler/jobspec"
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/handover"
@@ -135,13 +134,10 @@ func (r *room) planning() synth.CloneSpec {
 	return synth.CloneSpec{
 		Usage: "# Write a job and read back where it would run now, without running it.\n",
 		Screen: func(ctx context.Context, lines []byte) error {
-			if !jobspec.AlwaysRefused(lines) {
-				return nil
-			}
-			if _, err := r.jobs.Plan(ctx, lines); dc.KindOf(err) == dc.Invalid {
+			return screenSpec(lines, func() error {
+				_, err := r.jobs.Plan(ctx, lines)
 				return err
-			}
-			return nil
+			})
 		},
 		Commit: func(ctx context.Context, spec []byte) (synth.Source, error) {
 			plan, err := r.jobs.Plan(ctx, spec)

@@ -52,11 +52,8 @@ func (s submission) Open(ctx context.Context, flags uint32) (synth.Handle, error
 			return r.refused.note(ctx, spec, r.jobs.Check(dc.WithPrincipal(ctx, who), s.name, spec))
 		},
 		Screen: func(ctx context.Context, lines []byte) error {
-			if !jobspec.AlwaysRefused(lines) {
-				return nil
-			}
-			err := r.jobs.Check(dc.WithPrincipal(ctx, who), s.name, lines) // it words the refusal as at the close
-			if dc.KindOf(err) != dc.Invalid {
+			err := screenSpec(lines, func() error { return r.jobs.Check(dc.WithPrincipal(ctx, who), s.name, lines) })
+			if err == nil {
 				return nil
 			}
 			return r.refused.note(ctx, lines, err)
@@ -69,6 +66,17 @@ func (s submission) Open(ctx context.Context, flags uint32) (synth.Handle, error
 			return synth.Bytes([]byte(name + "\n")), r.refused.note(ctx, spec, err)
 		},
 	}).Open(ctx, flags)
+}
+
+// screenSpec refuses lines that no valid spec begins with. check words the refusal as it would be at the close.
+func screenSpec(lines []byte, check func() error) error {
+	if !jobspec.AlwaysRefused(lines) {
+		return nil
+	}
+	if err := check(); dc.KindOf(err) == dc.Invalid {
+		return err
+	}
+	return nil
 }
 
 func writerKilled() error {

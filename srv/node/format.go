@@ -21,8 +21,8 @@ import (
 const (
 	// formatFile has the cluster's format version, from when this node has learned that the cluster is finalized.
 	formatFile = "format"
-	// preparedFrom is in formatFile while the node is prepared, as in "0.13.0-prepared-from-0.12.0". Release 0.12 reads
-	// that as 0.13.0, and refuses the directory.
+	// preparedFrom is in formatFile while the node is prepared, as in "0.16.0-prepared-from-0.15.0". An earlier
+	// release finds a version there that is later than its own, and refuses the directory.
 	preparedFrom = "-prepared-from-"
 	// resolveEvery is how often a prepared node asks for the outcome while meta has no leader.
 	resolveEvery = time.Second

@@ -29,15 +29,17 @@ func (t *term) stage(ctx context.Context, c *command.TopicCommand) (done func(),
 	if proto.Size(c) <= wholeBytes || t.cfg.Formats.Check(dc.Format016) != nil {
 		return func() {}, nil
 	}
-	busy := dc.Errorf(dc.Unavailable, "", "", "other large messages have kept group %s busy", t.replica.Group())
+	busy := func() error {
+		return dc.Errorf(dc.Unavailable, "", "", "other large messages have kept group %s busy", t.replica.Group())
+	}
 	if c.GetPublish() != nil {
 		if t.publishing.Acquire(ctx, 1) != nil {
-			return nil, busy
+			return nil, busy()
 		}
 		defer t.publishing.Release(1)
 	}
 	if t.staging.Acquire(ctx, 1) != nil {
-		return nil, busy
+		return nil, busy()
 	}
 	done = func() {
 		t.staging.Release(1)

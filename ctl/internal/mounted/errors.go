@@ -13,12 +13,23 @@ import (
 // processStart is when this process began, as precisely as the mount records the times of errors.
 var processStart = time.Now().Truncate(time.Second)
 
-// errorLine matches the time and the thread id in a line of /dc/.dc/errors.
-var errorLine = lazyregexp.New(`^(\S+) .*?\[(\d+)\] `)
+var errorPrefix = lazyregexp.New(`^(\S+) (.*?)\[(\d+)\] `)
+
+// A Failure is a line of /dc/.dc/errors.
+type Failure struct{ Time, Command, Thread, Text string }
+
+// ParseFailure gives only Text for a line of another form.
+func ParseFailure(line string) Failure {
+	m := errorPrefix.FindStringSubmatch(line)
+	if m == nil {
+		return Failure{Text: line}
+	}
+	return Failure{Time: m[1], Command: m[2], Thread: m[3], Text: line[len(m[0]):]}
+}
 
 // Cause is [ErrorLine] without the time and the process.
 func Cause(find func() (string, error), err error) string {
-	return errorLine.ReplaceAllString(ErrorLine(find, err), "")
+	return ParseFailure(ErrorLine(find, err)).Text
 }
 
 // ErrorLine returns the line that the tree keeps for a failed call of this process, or "". find gives the mount point.
@@ -44,12 +55,9 @@ func ErrorLine(find func() (string, error), err error) string {
 // isOwnError tells whether this process has caused the error of a line. The newest line may be another program's,
 // because what the kernel refuses by itself leaves none.
 func isOwnError(line string, byThread bool) bool {
-	m := errorLine.FindStringSubmatch(line)
-	if m == nil {
-		return false
-	}
-	at, err := time.Parse(time.RFC3339, m[1])
-	return err == nil && !at.Before(processStart) && (!byThread || isOwnThread(m[2]))
+	f := ParseFailure(line)
+	at, err := time.Parse(time.RFC3339, f.Time)
+	return err == nil && !at.Before(processStart) && (!byThread || isOwnThread(f.Thread))
 }
 
 // showsOwnThreads is false in another pid namespace than the daemon's, such as a sandbox. The mount then knows this

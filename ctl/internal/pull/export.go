@@ -64,7 +64,6 @@ func (s Store) Export(ctx context.Context, ref imagestore.Ref) (_ *Export, err e
 		return nil, errors.New("you have no such image; see dcctl image ls")
 	}
 	stored := index.Manifests[at]
-	stored.Annotations = nil
 	root, complete, err := e.add(stored)
 	if err != nil {
 		return nil, err
@@ -72,6 +71,7 @@ func (s Store) Export(ctx context.Context, ref imagestore.Ref) (_ *Export, err e
 	if !complete {
 		return nil, errors.New("some of its layers are missing; pull or build it again")
 	}
+	root.Annotations = nil // they are those of its entry in an index
 	e.root, e.Digest, e.Rewritten = root, root.Digest, root.Digest != stored.Digest
 	for _, d := range e.blobs {
 		e.SizeBytes += d.Size

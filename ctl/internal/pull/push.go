@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"strings"
 	"sync"
 
@@ -53,11 +52,7 @@ func (e *Export) Push(ctx context.Context, target imagestore.Ref, o Options) (se
 }
 
 func (u *upload) run(ctx context.Context, tag string) error {
-	err := u.blob(ctx, u.blobs[0]) // the first call settles the protocol
-	if errors.Is(err, http.ErrSchemeMismatch) && isLoopback(u.to.repo.Reference.Registry) {
-		u.to.repo.PlainHTTP = true
-		err = u.blob(ctx, u.blobs[0])
-	}
+	err := u.to.settleProtocol(func() error { return u.blob(ctx, u.blobs[0]) })
 	if err != nil {
 		return err
 	}

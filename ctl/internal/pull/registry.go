@@ -109,12 +109,18 @@ func (s *source) resolve(
 		text, err = readVerified(body, root)
 		return err
 	}
-	err = s.retry(ctx, fetch)
+	err = s.settleProtocol(func() error { return s.retry(ctx, fetch) })
+	return root, text, err
+}
+
+// settleProtocol makes the first call to a registry. It repeats it in plain HTTP if one on the loopback has no TLS.
+func (s *source) settleProtocol(call func() error) error {
+	err := call()
 	if errors.Is(err, http.ErrSchemeMismatch) && isLoopback(s.repo.Reference.Registry) {
 		s.repo.PlainHTTP = true
-		err = s.retry(ctx, fetch)
+		err = call()
 	}
-	return root, text, err
+	return err
 }
 
 // rootOf describes what a reference names. A digest in the reference counts, whatever the registry has answered.

@@ -60,7 +60,6 @@ type smallFile struct {
 
 func (e *Export) smallFiles(name imagestore.Ref) []smallFile {
 	root, saved := e.root, savedImage{}
-	root.Annotations = nil
 	if name.Digest = ""; name.Tag != "" {
 		root.Annotations = map[string]string{oci.AnnotationRefName: name.String(), containerdNameKey: name.String()}
 		saved.RepoTags = []string{name.String()}
