@@ -79,7 +79,7 @@ worker() {
 	dcctl node token --role worker "$@" > $at/token 2> $at/log
 	dcd join --dir $at/node --name $name --mount $at/dc --listen 127.0.0.1:0 --token $(cat $at/token) \
 		>> $at/log 2>&1 || { cat $at/log; return 1; }
-	if [ -n "$CACHE" ]; then mkdir -p $at/node/cache; mount -t tmpfs -o size=$CACHE,mode=700 cache $at/node/cache; fi
+	if [ -n "${CACHE-}" ]; then mkdir -p $at/node/cache; mount -t tmpfs -o size=$CACHE,mode=700 cache $at/node/cache; fi
 	dcd run --dir $at/node >> $at/log 2>&1 &
 	echo $! > $at/pid
 	eventually sh -c "test -d $at/dc/.dc && dcctl node ls | grep -q '^$name .* up '"
