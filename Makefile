@@ -30,6 +30,9 @@ LDFLAGS += -X missingos/ctl.version=$(VERSION) -X missingos/ctl.commit=$(COMMIT)
 # The S3 endpoint is a module of its own.
 S3 := $(GO) -C cmd/dc-s3
 S3_BUILD := $(S3) build -ldflags '-s -w -X main.version=$(VERSION)'
+# So is the builder of images.
+BUILDER := $(GO) -C cmd/dc-build
+BUILDER_BUILD := $(BUILDER) build -ldflags '-s -w -X main.version=$(VERSION)'
 # The architectures of `make package`, and where `make install` puts the files.
 ARCHS ?= amd64 arm64
 PREFIX ?= /usr/local
@@ -101,8 +104,9 @@ deps-long:
 build-node:
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/...
 
-build: build-node ## dcd, dcctl, dc-shim, dc-slurm, dc-s3, dc-ingress and dc-ssh in bin, static, with version and commit
+build: build-node ## dcd, dcctl, dc-shim, dc-slurm, dc-s3, dc-ingress, dc-ssh and dc-build in bin, all static
 	$(S3_BUILD) -o '$(CURDIR)/bin/' .
+	$(BUILDER_BUILD) -o '$(CURDIR)/bin/' .
 
 # The manual and the completion scripts, which are made from the help of the programs.
 share: build
@@ -124,6 +128,7 @@ package: share ## dist/*.deb, *.rpm and *.tar.gz for each of ARCHS
 	set -e; for arch in $(ARCHS); do \
 		GOOS=linux GOARCH=$$arch $(GO) build -ldflags '$(LDFLAGS)' -o bin/linux-$$arch/ ./cmd/...; \
 		GOOS=linux GOARCH=$$arch $(S3_BUILD) -o '$(CURDIR)'/bin/linux-$$arch/ .; \
+		GOOS=linux GOARCH=$$arch $(BUILDER_BUILD) -o '$(CURDIR)'/bin/linux-$$arch/ .; \
 		GO='$(GO)' $(PACKAGING)/package $$arch $(VERSION); \
 	done
 
@@ -299,7 +304,8 @@ lint: timed ## gofumpt, vet, staticcheck, import rules, the Go API of earlier re
 	$(TOOL) staticcheck -tags long ./...
 	$(GO) -C tests/bench/peers list -deps . >/dev/null
 	$(S3) vet ./...
-	staticcheck=$$($(TOOL) -n staticcheck) && cd cmd/dc-s3 && $$staticcheck ./...
+	$(BUILDER) vet ./...
+	staticcheck=$$($(TOOL) -n staticcheck) && cd cmd/dc-s3 && $$staticcheck ./... && cd ../dc-build && $$staticcheck ./...
 	$(TEST) ./tests/arch ./tests/docs
 	$(GO) -C tests/tools test -vet=all ./apicheck
 	$(APICHECK) '$(CURDIR)' '$(CURDIR)'/tests/compat/testdata/api-*.gz

@@ -63,8 +63,8 @@ type imageBuildFlags struct {
 func imageBuildCommand() *Command {
 	return endingWithin(cleanupGrace, &Command{
 		Noun: "image", Verb: "build", Args: "DIR", Short: "build an image from a Dockerfile",
-		Long: "Runs Buildah in a task of yours, stores the image as `dcctl image pull` does, and prints its name " +
-			"with its digest. A node needs Buildah and `dcd run --nested-containers`. Base images come from your " +
+		Long: "Runs BuildKit in a task of yours, stores the image as `dcctl image pull` does, and prints its name " +
+			"with its digest. A node needs runc and `dcd run --nested-containers`. Base images come from your " +
 			"images, and are pulled with your credentials if they are missing. Layers are cached up to " +
 			"$DC_BUILD_CACHE, by default 16G. See dc-images(7).",
 		Example: "dcctl image build -t shop .\n" +
@@ -129,7 +129,7 @@ func parseBuildSecret(text string, lookUp func(string) (string, bool)) (s build.
 func runImageBuild(ctx context.Context, env *Env, opts any, args []string) error {
 	o := opts.(*imageBuildFlags)
 	if o.task != "" {
-		return build.RunInTask(ctx, o.task)
+		return build.RunInTask(ctx, o.task, args)
 	}
 	src := &o.source
 	if len(args) != 1 || len(src.Tags) == 0 {

@@ -20,12 +20,14 @@ import (
 	"github.com/opencontainers/go-digest"
 	"golang.org/x/sys/unix"
 
+	"missingos/ctl/internal/attach"
 	"missingos/ctl/internal/build"
 	"missingos/ctl/internal/pull"
 	"missingos/scheduler/driver/image"
 	"missingos/scheduler/driver/session"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
+	"missingos/srv/dc/buildjob"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/imagestore"
 	"missingos/srv/dc/retry"
@@ -50,7 +52,7 @@ const (
 	buildResultsFile = "build-results.json"
 )
 
-// An imageBuild is one run of Buildah.
+// An imageBuild is one run of BuildKit.
 type imageBuild struct {
 	*Env
 	flags   *buildFlags
@@ -58,11 +60,12 @@ type imageBuild struct {
 	request *build.Request
 	store   imageStore
 	tags    []imagestore.Ref
+	claim   build.Claim
 }
 
 // buildImage returns the image under its first tag. The tags move only after a build has succeeded.
 func (e *Env) buildImage(ctx context.Context, src build.Source, flags *buildFlags) (none pulledImage, err error) {
-	ctx, stop := signal.NotifyContext(ctx, syscall.SIGHUP, syscall.SIGPIPE)
+	ctx, stop := signal.NotifyContext(ctx, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGPIPE)
 	defer stop()
 	var tags []imagestore.Ref
 	for _, tag := range src.Tags {
@@ -91,7 +94,7 @@ func (e *Env) buildImage(ctx context.Context, src build.Source, flags *buildFlag
 }
 
 // lockBuilds waits for the user's other builds, which have the cache.
-func (e *Env) lockBuilds(ctx context.Context, store imageStore) (io.Closer, error) {
+func (e *Env) lockBuilds(ctx context.Context, store imageStore) (*os.File, error) {
 	f, err := os.OpenFile(filepath.Join(string(store.Store), buildLockFile), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, err
@@ -140,13 +143,14 @@ func (b *imageBuild) spec(ctx context.Context) ([]byte, error) {
 		return nil, errors.New("DC_BUILD_CACHE must be a size from 16M to 1T")
 	}
 	b.request.Store, b.request.CacheBytes = b.store.specPath(), int64(cacheBytes)
+	b.claim = build.NewClaim(b.request.Store + "/" + buildLockFile)
 	cache := diskVolume{
 		Source: b.request.Store + "/" + buildCacheDir, Disk: fmt.Sprint(buildDiskFactor*cacheBytes/dc.MiB, "M"),
 	}
 	s := buildSpec{
-		Name: randomName("build"), Command: build.Command(build.Hold), OwnUsers: true, Network: "private", Egress: true,
+		Name: randomName("build"), Command: b.claim.Command(), OwnUsers: true, Network: "private", Egress: true,
 		Mounts:      map[string]string{b.request.Store: "rw"},
-		Volumes:     map[string]buildVolume{build.CacheTarget: {cache, true}},
+		Volumes:     map[string]buildVolume{buildjob.Cache: {cache, true}},
 		Constraints: []string{jobspec.NestedLabel + " == true", jobspec.BuildahLabel + " == true"},
 		Prefer:      []string{"arch == " + runtime.GOARCH}, Memory: b.flags.memory, Time: maxBuildTime.String(),
 	}
@@ -166,11 +170,12 @@ func (b *imageBuild) spec(ctx context.Context) ([]byte, error) {
 		s.Memory, s.MemoryLimit = buildMemoryInQuota, ""
 		text, answer, err = plan()
 	}
+	b.request.Serial = s.MemoryLimit == "" // stages that run at once would need more memory than each alone
 	// The plan counts the nodes by what they lack. One that is only short of something will do later.
 	why, unplaced := strings.CutPrefix(answer, "task 0: of ")
 	if unplaced && !strings.Contains(why, " short of ") && !strings.Contains(why, " reserved for ") {
-		if why = strings.TrimSpace(why); strings.Contains(why, "buildah") || strings.Contains(why, "nested") {
-			why += "\nA node needs the package buildah, and dcd run --nested-containers; see dc-images(7)"
+		if why = strings.TrimSpace(why); strings.Contains(why, "dc-build") || strings.Contains(why, "nested") {
+			why += "\nA node needs dc-build, runc, and dcd run --nested-containers; see dc-images(7)"
 		}
 		return nil, fmt.Errorf("no node can build images: of %s", why)
 	}
@@ -221,14 +226,14 @@ func (b *imageBuild) run(ctx context.Context) (*pull.Image, error) {
 		return nil, err
 	}
 	defer turn.Close()
+	if err := b.claim.Take(turn); err != nil {
+		return nil, err
+	}
 	held, err := b.store.Hold(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer held.Close()
-	if b.request.Current, err = b.store.Tagged(b.tags[0]); err != nil {
-		return nil, err
-	}
 	b.flags.running.Lock()
 	defer b.flags.running.Unlock()
 	dir, err := b.withStreams(bytes.NewReader(spec), nil).submit(ctx, "-")
@@ -236,7 +241,8 @@ func (b *imageBuild) run(ctx context.Context) (*pull.Image, error) {
 		return nil, err
 	}
 	defer b.removeJob(dir)
-	if err := b.awaitStart(ctx, dir); err != nil {
+	attempt, err := b.awaitStart(ctx, dir)
+	if err != nil {
 		return nil, err
 	}
 	if b.request.NoCache { // earlier images may have the steps that it replaces
@@ -244,9 +250,12 @@ func (b *imageBuild) run(ctx context.Context) (*pull.Image, error) {
 			return nil, err
 		}
 	}
-	result, err := b.talk(ctx, dir)
+	result, err := b.talk(ctx, dir, attempt)
 	if err != nil {
 		return nil, err
+	}
+	if result.ByBuildah && !b.flags.quiet {
+		fmt.Fprintf(b.Stderr, "dcctl: %sa node with release 0.15 has built this, with Buildah\n", warningPrefix)
 	}
 	b.store.buildResults().Add(result)
 	return b.tag(ctx, result.Built)
@@ -267,43 +276,60 @@ func (b *imageBuild) tag(ctx context.Context, built digest.Digest) (first *pull.
 	return first, nil
 }
 
-func (b *imageBuild) awaitStart(ctx context.Context, dir string) error {
+func (b *imageBuild) awaitStart(ctx context.Context, dir string) (attempt int, _ error) {
 	defer b.showLine("")
 	for began := time.Now(); retry.Sleep(ctx, min(max(time.Since(began)/20, 10*time.Millisecond), lookEvery)); {
 		switch task, err := firstTask(b.Env, dir); {
 		case err != nil || task.State == "running":
-			return err
+			return task.Attempt, err
 		case isEnd(task.State):
-			return fmt.Errorf("the build's task has %s: %s", task.State, task.Reason)
+			return 0, fmt.Errorf("the build's task has %s: %s", task.State, task.Reason)
 		case time.Since(began) > buildStartTimeout:
-			return fmt.Errorf("the build's task has not started in %v: %s", buildStartTimeout,
+			return 0, fmt.Errorf("the build's task has not started in %v: %s", buildStartTimeout,
 				cmp.Or(strings.TrimSpace(whyOf(dir)), task.Reason, task.State))
 		case time.Since(began) > whyAfter:
 			why, _, _ := strings.Cut(whyOf(dir), "\n")
 			b.showLine(cmp.Or(why, "starting the build"))
 		}
 	}
-	return ctx.Err()
+	return 0, ctx.Err()
 }
 
-// talk runs the build in a session, and returns when the task has cleaned up its cache.
-func (b *imageBuild) talk(ctx context.Context, dir string) (*build.Result, error) {
+// link leads to one attempt of the task of a job.
+func (b *imageBuild) link(dir string, attempt int) build.Link {
+	open := func() (io.ReadWriteCloser, error) { return attach.Open(dir, filepath.Base(dir), "0") }
+	return build.Link{
+		Session: func(ctx context.Context, command []string, stdin io.Reader, stdout, stderr io.Writer) (int, error) {
+			streams := &attach.Streams{Stdin: stdin, Stdout: stdout, Stderr: stderr}
+			return streams.Run(ctx, open, &session.Start{Command: command}, false)
+		},
+		Gone: func() bool {
+			task, err := firstTask(b.Env, dir)
+			if errors.Is(err, fs.ErrNotExist) {
+				_, err = os.Stat(filepath.Dir(dir)) // or else the mount is missing
+			}
+			return err == nil && (task.State != "running" || task.Attempt != attempt)
+		},
+	}
+}
+
+// talk runs the build in its task, and returns when that has cleaned up its cache.
+func (b *imageBuild) talk(ctx context.Context, dir string, attempt int) (*build.Result, error) {
 	input, to := io.Pipe()
 	from, output, err := os.Pipe() // its buffer takes the report of a task that has stopped reading
 	if err != nil {
 		return nil, err
 	}
 	defer from.Close()
-	streams, quiet := b.withStreams(input, output), &quietOutput{}
+	stderr, quiet := b.Stderr, &quietOutput{}
 	if b.flags.quiet {
-		streams.Stderr = quiet
+		stderr = quiet
 	}
 	sessionCtx, hangUp := context.WithCancel(context.WithoutCancel(ctx))
 	defer hangUp()
 	ended := make(chan error, 1)
 	go func() {
-		start := &session.Start{Command: build.Command(build.Enter)}
-		ended <- streams.runSession(sessionCtx, filepath.Base(dir), "0", start, false)
+		ended <- b.link(dir, attempt).Run(sessionCtx, input, output, stderr)
 		input.Close()
 		output.Close()
 	}()
@@ -329,7 +355,9 @@ func (b *imageBuild) talk(ctx context.Context, dir string) (*build.Result, error
 	if err != nil {
 		_, _ = b.Stderr.Write(*quiet)
 	}
-	if task, _ := firstTask(b.Env, dir); err != nil && task.Reason != "" {
+	// The reason of a task that runs is only a remark, such as on limits that its node cannot enforce.
+	task, _ := firstTask(b.Env, dir)
+	if err != nil && task.Reason != "" && (task.State != "running" || errors.Is(err, build.ErrCutOff)) {
 		return nil, fmt.Errorf("%w: %s", err, task.Reason)
 	} else if errors.Is(err, build.ErrCutOff) {
 		return nil, fmt.Errorf("%w: %v", err, end)

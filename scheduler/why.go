@@ -119,7 +119,7 @@ func (r *round) lack(a *ask) string {
 			continue
 		}
 		if x == (jobspec.Constraint{Label: jobspec.BuildahLabel, Op: "==", Value: "true"}) {
-			say(before-left.count(), "on which buildah is not installed")
+			say(before-left.count(), "that lack dc-build or runc (see `dcctl doctor`)")
 			continue
 		}
 		if name, ok := strings.CutPrefix(x.Label, jobspec.DeviceLabel("")); ok && x.Value == "" {

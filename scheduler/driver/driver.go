@@ -214,7 +214,7 @@ func (d *Driver) Labels() map[string]string {
 	maps.Copy(labels, d.devices.Catalog().Labels())
 	if d.nests() {
 		labels[jobspec.NestedLabel] = "true"
-		if _, err := exec.LookPath("buildah"); err == nil {
+		if d.WhyNoBuilds() == "" {
 			labels[jobspec.BuildahLabel] = "true"
 		}
 	}

@@ -150,7 +150,8 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 	if s.KeepDisconnected {
 		p.KeepFor = dc.JobKeepAlone
 	}
-	if err := cmp.Or(p.providePuller(), p.provideSlurm(), p.provideLogin(), p.provideDevices(), p.contain(ctx)); err != nil {
+	if err := cmp.Or(p.providePuller(), p.provideBuilder(), p.provideSlurm(), p.provideLogin(), p.provideDevices(),
+		p.contain(ctx)); err != nil {
 		return err
 	}
 	p.allowNesting()

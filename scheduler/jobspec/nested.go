@@ -9,7 +9,7 @@ import (
 // NestedLabel is "true" on a node whose tasks may make user namespaces.
 const NestedLabel = "dc.nested-containers"
 
-// BuildahLabel is "true" on such a node if it has Buildah, and so can build images.
+// BuildahLabel is "true" on such a node if it can build images. It has the name that release 0.15 asks for.
 const BuildahLabel = "dc.buildah"
 
 // nestingCommand finds, outside comments, the commands that cannot work without a user namespace.

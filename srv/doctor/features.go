@@ -133,6 +133,9 @@ func judgeFeatures(nodes []*doctorpb.Facts) []Finding {
 		if facts.NoImages != "" {
 			images.add(facts.Node, warningOf("images", "images cannot run, because "+facts.NoImages))
 		}
+		if facts.NoBuilds != "" {
+			images.add(facts.Node, warningOf("builds", "images cannot be built, because "+facts.NoBuilds))
+		}
 	}
 	return slices.Concat(kernels.findings, images.findings, devices.findings)
 }

@@ -56,6 +56,9 @@ func TestEachFaultOfAMachineIsNamedWithItsNodes(t *testing.T) {
 		"warning images [n2 n3] images cannot run, because there is no runtime": func(f facts) {
 			f.NoImages = "there is no runtime; install one"
 		},
+		"warning builds [n2 n3] images cannot be built, because this node has no runc": func(f facts) {
+			f.NoBuilds = "this node has no runc; install that package"
+		},
 		"warning fuse [n2 n3] a timeout": func(f facts) { f.FuseTimeout = "a timeout; unset it" },
 		"warning updatedb [n2 n3] updatedb lists all of the cluster's files every day": func(f facts) {
 			f.Indexed = true

@@ -18,7 +18,7 @@
 // Besides the commands of testscript, a script has these:
 //
 //	need PROGRAM...  skips the script if a program or an absolute path is missing, or fails it in CI; dc-s3,
-//	                 dc-ingress, dc-ssh, grpcecho and the lockers are built
+//	                 dc-build, dc-ingress, dc-ssh, grpcecho and the lockers are built
 //	fast             uses programs whose timeouts are half as long (binaries.Fast)
 //	disk             keeps the nodes out of CI's tmpfs, where the local files of a task would count as its memory
 //	takes DURATION   says roughly how long a slow script takes; the slowest start first

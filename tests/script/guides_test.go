@@ -103,14 +103,14 @@ func TestLoggingInGuide(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs real daemons")
 	}
-	need.Program(t, "runc", "curl", "busybox", "ssh", "ssh-keygen", "rsync", "sshfs", "buildah", "openssl",
-		registry.Program)
+	need.Program(t, "runc", "curl", "busybox", "ssh", "ssh-keygen", "rsync", "sshfs", "openssl", registry.Program)
 	if ok, err := condition("images"); err != nil || !ok || os.Geteuid() != 0 {
 		need.Missing(t, fmt.Sprintf("root, and support for images (%v)", err))
 	}
 	t.Parallel()
 	build(t, programs(t, binaries.Real), "dc-ssh")
 	build(t, programs(t, binaries.Real), "dc-ingress")
+	build(t, programs(t, binaries.Real), "dc-build")
 	c := up(t, 90*time.Second)
 	hub, layout := registry.Start(t, registry.Token), t.TempDir()
 	images.Write(t, "base", layout, images.Options{})

@@ -101,6 +101,7 @@ func (r *scriptRun) takes(ts *testscript.TestScript, neg bool, args []string) {
 // builders are the commands that build programs of this repository into FILE.
 var builders = map[string][]string{
 	"dc-s3":    {"go", "-C", "../../cmd/dc-s3", "build", "-ldflags=-s -w", "-o", "FILE", "."},
+	"dc-build": {"go", "-C", "../../cmd/dc-build", "build", "-ldflags=-s -w", "-o", "FILE", "."},
 	"golocker": {"go", "build", "-o", "FILE", "testdata/lib/locker.go"},
 	"clocker":  {"gcc", "-o", "FILE", "testdata/lib/locker.c"},
 

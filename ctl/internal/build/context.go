@@ -130,7 +130,7 @@ func (p *packer) add(dir *os.Root, e fs.DirEntry, name string) error {
 	}
 	// In GNU's format, names need not be UTF-8.
 	h := &tar.Header{Name: name, Mode: int64(info.Mode().Perm()), ModTime: info.ModTime(), Format: tar.FormatGNU}
-	if info.Mode()&fs.ModeSticky != 0 { // Buildah would drop the set-id bits
+	if info.Mode()&fs.ModeSticky != 0 { // BuildKit would drop the set-id bits of a file
 		h.Mode |= 0o1000
 	}
 	switch info.Mode().Type() {

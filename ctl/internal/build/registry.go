@@ -2,96 +2,47 @@ package build
 
 import (
 	"bytes"
-	"crypto/rand"
-	"crypto/subtle"
-	"encoding/base64"
-	"encoding/hex"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
-	"os"
 	"path"
-	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 	oci "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"missingos/ctl/internal/pull"
-	"missingos/srv/dc/lazyregexp"
+	"missingos/srv/dc/buildjob"
 )
 
-// registryAddress is in the task's private network. It is fixed, because Buildah remembers where it has seen a layer.
-const registryAddress = "127.0.0.1:61999"
-
-// hostLike matches all that could be the host of a registry.
-var hostLike = lazyregexp.New(`(?:localhost|[a-zA-Z0-9][\w-]*(?:\.[\w-]+)+)(?::\d+)?|[a-zA-Z0-9][\w-]*:\d+`)
-
-// registriesConf sends Buildah to our registry. It has no entry for all hosts, so this lists each word of the request
-// that could be one. The host becomes the first part of the repository, in hexadecimal.
-func registriesConf(r *Request) []byte {
-	hosts := hostLike.FindAllString(fmt.Sprint("docker.io ", string(r.Dockerfile), " ", r.Args), -1)
-	slices.Sort(hosts)
-	const entry = "[[registry]]\nprefix = %q\nlocation = %q\ninsecure = true\n"
-	text := fmt.Appendf([]byte("unqualified-search-registries = [\"docker.io\"]\n"), entry,
-		registryAddress, registryAddress)
-	for _, host := range slices.Compact(hosts) {
-		if host != registryAddress {
-			text = fmt.Appendf(text, entry, host, fmt.Sprintf("%s/%x", registryAddress, host))
-		}
-	}
-	return text
-}
-
-// A registry serves a store to Buildah, with the part of the distribution protocol that this uses. It changes no tags.
+// A registry serves a store to BuildKit, with the part of the distribution protocol that this uses. It changes no tags.
+// It needs no password, since no step has its socket.
 type registry struct {
 	*http.ServeMux
-	store    pull.Store
-	uploads  string // a directory
-	password string // RUN has the same loopback
-
-	defeatsCache atomic.Bool // a base image has an ONBUILD that Buildah's cache may get wrong
-	baseAdds     atomic.Bool // one has an ONBUILD ADD
+	store pull.Store
 
 	mu     sync.Mutex
-	need   func(reference string) digest.Digest
+	need   func(reference string) digest.Digest // nil after close
 	pulled map[string]digest.Digest
 	failed error // the last write to the store that has failed
 }
 
 // newRegistry takes a need that returns "" for an image that cannot be pulled.
 func newRegistry(store pull.Store, need func(reference string) digest.Digest) *registry {
-	g := &registry{
-		ServeMux: http.NewServeMux(), store: store, uploads: os.TempDir(), password: rand.Text(), need: need,
-		pulled: map[string]digest.Digest{},
-	}
-	g.handle("GET /v2/{$}", func(http.ResponseWriter, *http.Request) error { return nil })
-	g.handle("GET /v2/{host}/{rest...}", g.get)
-	g.handle("POST /v2/built/blobs/uploads/{$}", g.beginUpload)
-	g.handle("PATCH /uploads/{id}", g.upload)
-	g.handle("PUT /uploads/{id}", g.upload)
-	g.handle("PUT /v2/built/manifests/{tag}", g.putManifest)
+	g := &registry{ServeMux: http.NewServeMux(), store: store, need: need, pulled: map[string]digest.Digest{}}
+	const output = "/v2/" + buildjob.Output
+	g.handle("GET /v2/{name...}", g.get)
+	g.handle("POST "+output+"/blobs/uploads/{$}", beginUpload)
+	g.handle("PUT /upload", g.upload)
+	g.handle("PUT "+output+"/manifests/{digest}", g.putManifest)
 	return g
-}
-
-func (g *registry) authFile() []byte {
-	return fmt.Appendf(nil, `{"auths": {%q: {"auth": %q}}}`, registryAddress,
-		base64.StdEncoding.EncodeToString([]byte("build:"+g.password)))
 }
 
 func (g *registry) handle(pattern string, handler func(http.ResponseWriter, *http.Request) error) {
 	g.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
-		if _, password, _ := r.BasicAuth(); subtle.ConstantTimeCompare([]byte(password), []byte(g.password)) == 0 {
-			w.Header().Set("WWW-Authenticate", `Basic realm="build"`)
-			w.WriteHeader(http.StatusUnauthorized)
-			return
-		}
 		switch err := handler(w, r); {
 		case err == nil:
 		case r.Method == http.MethodGet || r.Method == http.MethodHead:
@@ -102,30 +53,31 @@ func (g *registry) handle(pattern string, handler func(http.ResponseWriter, *htt
 			g.mu.Lock()
 			g.failed = err
 			g.mu.Unlock()
-			w.WriteHeader(http.StatusInsufficientStorage)
+			w.WriteHeader(http.StatusConflict) // BuildKit would repeat a request after an error of the server
 		}
 	})
 }
 
-func (g *registry) failure() error {
+// close ends the calls of need, and returns the last write to the store that has failed.
+func (g *registry) close() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	g.need = nil
 	return g.failed
 }
 
 func (g *registry) get(w http.ResponseWriter, r *http.Request) error {
-	dir, name := path.Split("/" + r.PathValue("rest"))
+	dir, name := path.Split(r.PathValue("name"))
 	d := digest.Digest(name)
 	if repository, isManifest := strings.CutSuffix(dir, "/manifests/"); isManifest {
 		m, err := g.manifest(d)
-		if err != nil {
-			d = g.resolve(r.PathValue("host"), repository, name)
+		if err != nil && repository != buildjob.Output {
+			d = g.resolve(repository, name)
 			m, err = g.manifest(d)
 		}
 		if err != nil {
 			return err
 		}
-		g.noteTriggers(m.Config.Digest)
 		w.Header().Set("Content-Type", m.MediaType)
 	}
 	f, err := g.store.OpenBlob(d)
@@ -136,24 +88,6 @@ func (g *registry) get(w http.ResponseWriter, r *http.Request) error {
 	w.Header().Set("Docker-Content-Digest", d.String())
 	http.ServeContent(w, r, "", time.Time{}, f)
 	return nil
-}
-
-// noteTriggers looks for what hasBindMount, markArguments and Results.Find cannot see in the Dockerfile.
-func (g *registry) noteTriggers(config digest.Digest) {
-	f, err := g.store.OpenBlob(config)
-	if err != nil {
-		return // an index has none
-	}
-	defer f.Close()
-	var image struct{ Config struct{ OnBuild []string } }
-	_ = json.NewDecoder(f).Decode(&image) // Buildah reports it
-	text := strings.Join(image.Config.OnBuild, "\n")
-	if hasBindMount([]byte(text)) || variable.MatchString(text) {
-		g.defeatsCache.Store(true)
-	}
-	if mayDownload.MatchString(text) {
-		g.baseAdds.Store(true)
-	}
 }
 
 // manifest also reads an index, which has no config.
@@ -172,68 +106,44 @@ func (g *registry) manifest(d digest.Digest) (m oci.Manifest, _ error) {
 }
 
 // resolve asks the caller once for each reference, so that all stages have the same image.
-func (g *registry) resolve(hexHost, repository, tag string) digest.Digest {
-	host, err := hex.DecodeString(hexHost)
-	if err != nil {
-		return ""
-	}
-	reference := string(host) + repository + ":" + tag
+func (g *registry) resolve(repository, tag string) digest.Digest {
+	reference := repository + ":" + tag
 	if strings.Contains(tag, ":") {
-		reference = string(host) + repository + "@" + tag
+		reference = repository + "@" + tag
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if _, asked := g.pulled[reference]; !asked {
+	if _, asked := g.pulled[reference]; !asked && g.need != nil {
 		g.pulled[reference] = g.need(reference)
 	}
 	return g.pulled[reference]
 }
 
-func (g *registry) beginUpload(w http.ResponseWriter, r *http.Request) error {
-	if f, err := g.store.OpenBlob(digest.Digest(r.URL.Query().Get("mount"))); err == nil {
-		w.WriteHeader(http.StatusCreated)
-		return f.Close()
-	}
-	w.Header().Set("Location", "/uploads/"+rand.Text())
+func beginUpload(w http.ResponseWriter, _ *http.Request) error {
+	w.Header().Set("Location", "/upload")
 	w.WriteHeader(http.StatusAccepted)
 	return nil
 }
 
-// upload collects a blob on the node's drive, since its digest comes last.
+// upload takes a blob in one piece.
 func (g *registry) upload(w http.ResponseWriter, r *http.Request) error {
-	name := filepath.Join(g.uploads, "upload-"+hex.EncodeToString([]byte(r.PathValue("id"))))
-	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_APPEND, 0o600)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	if _, err := io.Copy(f, r.Body); err != nil {
-		return err
-	}
-	if r.Method == http.MethodPatch {
-		w.Header().Set("Location", r.URL.Path)
-		w.WriteHeader(http.StatusAccepted)
-		return nil
-	}
-	size, err := f.Seek(0, io.SeekEnd)
-	if err == nil {
-		d := oci.Descriptor{Digest: digest.Digest(r.URL.Query().Get("digest")), Size: size}
-		err = g.store.AddBlob(r.Context(), d, io.NewSectionReader(f, 0, size))
-	}
-	if err = errors.Join(err, os.Remove(name)); err == nil {
-		w.WriteHeader(http.StatusCreated)
-	}
-	return err
+	d := oci.Descriptor{Digest: digest.Digest(r.URL.Query().Get("digest")), Size: r.ContentLength}
+	return g.add(w, r, d, r.Body)
 }
 
 func (g *registry) putManifest(w http.ResponseWriter, r *http.Request) error {
 	text, err := io.ReadAll(r.Body)
-	if err == nil {
-		d := oci.Descriptor{Digest: digest.FromBytes(text), Size: int64(len(text))}
-		err = g.store.AddBlob(r.Context(), d, bytes.NewReader(text))
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		w.WriteHeader(http.StatusCreated)
+	return g.add(w, r, oci.Descriptor{Digest: digest.FromBytes(text), Size: int64(len(text))}, bytes.NewReader(text))
+}
+
+func (g *registry) add(w http.ResponseWriter, r *http.Request, d oci.Descriptor, content io.Reader) error {
+	if err := g.store.AddBlob(r.Context(), d, content); err != nil {
+		return err
 	}
-	return err
+	w.Header().Set("Docker-Content-Digest", d.Digest.String())
+	w.WriteHeader(http.StatusCreated)
+	return nil
 }

@@ -1,7 +1,6 @@
 package build
 
 import (
-	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -11,9 +10,16 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"missingos/ctl/internal/pull"
+	"missingos/srv/dc/buildjob"
 )
 
-func TestTheRegistryServesTheStoreOnlyToBuildah(t *testing.T) {
+func statusOf(g *registry, method, path, body string) int {
+	w := httptest.NewRecorder()
+	g.ServeHTTP(w, httptest.NewRequest(method, path, strings.NewReader(body)))
+	return w.Code
+}
+
+func TestTheRegistryServesTheStore(t *testing.T) {
 	const manifest = `{"schemaVersion": 2}`
 	d := digest.FromString(manifest)
 	var asked []string
@@ -21,44 +27,46 @@ func TestTheRegistryServesTheStoreOnlyToBuildah(t *testing.T) {
 		asked = append(asked, reference)
 		return map[string]digest.Digest{"r.example:5/a/b:1": d}[reference]
 	})
-	g.uploads = t.TempDir()
-	repository := fmt.Sprintf("/v2/%x/a/b", "r.example:5")
+	const repository, output = "/v2/r.example:5/a/b", "/v2/" + buildjob.Output
 	for _, c := range []struct {
-		method, path, body, password string
-		want                         int
+		method, path, body string
+		want               int
 	}{
-		{"PUT", "/v2/built/manifests/latest", manifest, "other", http.StatusUnauthorized},
-		{"GET", repository + "/blobs/" + d.String(), "", g.password, http.StatusNotFound},
-		{"PUT", "/uploads/1?digest=" + d.String(), "other content", g.password, http.StatusInsufficientStorage},
-		{"PUT", "/uploads/2?digest=sha256:../../index.json", "", g.password, http.StatusInsufficientStorage},
-		{"PATCH", "/uploads/3", manifest, g.password, http.StatusAccepted},
-		{"PUT", "/uploads/3?digest=" + d.String(), "", g.password, http.StatusCreated},
-		{"POST", "/v2/built/blobs/uploads/?mount=" + d.String(), "", g.password, http.StatusCreated},
-		{"GET", repository + "/manifests/1", "", "", http.StatusUnauthorized},
-		{"GET", repository + "/manifests/1", "", g.password, http.StatusOK},
-		{"HEAD", repository + "/manifests/1", "", g.password, http.StatusOK},
-		{"GET", repository + "/manifests/" + d.String(), "", g.password, http.StatusOK},
-		{"GET", repository + "/manifests/2", "", g.password, http.StatusNotFound},
+		{"HEAD", output + "/manifests/" + d.String(), "", http.StatusNotFound},
+		{"GET", repository + "/blobs/" + d.String(), "", http.StatusNotFound},
+		{"POST", output + "/blobs/uploads/", "", http.StatusAccepted},
+		{"PUT", "/upload?digest=" + d.String(), "other content", http.StatusConflict},
+		{"PUT", "/upload?digest=sha256:../../index.json", "", http.StatusConflict},
+		{"PUT", "/upload?digest=" + d.String(), manifest, http.StatusCreated},
+		{"HEAD", output + "/blobs/" + d.String(), "", http.StatusOK},
+		{"PUT", output + "/manifests/" + d.String(), manifest, http.StatusCreated},
+		{"GET", repository + "/manifests/1", "", http.StatusOK},
+		{"HEAD", repository + "/manifests/1", "", http.StatusOK},
+		{"GET", repository + "/manifests/" + d.String(), "", http.StatusOK},
+		{"GET", repository + "/manifests/2", "", http.StatusNotFound},
 	} {
-		r, w := httptest.NewRequest(c.method, c.path, strings.NewReader(c.body)), httptest.NewRecorder()
-		r.SetBasicAuth("build", c.password)
-		if g.ServeHTTP(w, r); w.Code != c.want {
-			t.Errorf("%s %s: got %d, want %d", c.method, c.path, w.Code, c.want)
+		if got := statusOf(g, c.method, c.path, c.body); got != c.want {
+			t.Errorf("%s %s: got %d, want %d", c.method, c.path, got, c.want)
 		}
 	}
+	if g.close() == nil {
+		t.Error("no write has failed")
+	}
+	statusOf(g, "GET", repository+"/manifests/3", "")
 	if diff := cmp.Diff(asked, []string{"r.example:5/a/b:1", "r.example:5/a/b:2"}); diff != "" {
 		t.Error(diff)
 	}
 }
 
 func TestEachHostOfARequestLeadsToTheStore(t *testing.T) {
-	conf := string(registriesConf(&Request{
-		Dockerfile: []byte("ARG R=ghcr.io\nFROM localhost/a\nCOPY --from=hub:5000/b:1 / /\nFROM \"10.0.0.1:80/c\""),
-		Options:    Options{Args: []string{"BASE=my-own.example/d"}},
-	}))
-	for host := range strings.FieldsSeq("docker.io ghcr.io localhost hub:5000 10.0.0.1:80 my-own.example") {
-		if !strings.Contains(conf, fmt.Sprintf("prefix = %q\nlocation = \"%s/%x\"", host, registryAddress, host)) {
-			t.Errorf("%s is missing in:\n%s", host, conf)
+	var asked string
+	g := newRegistry(pull.Store(t.TempDir()), func(reference string) digest.Digest { asked = reference; return "" })
+	d := digest.FromString("").String()
+	for host := range strings.FieldsSeq("docker.io ghcr.io localhost hub:5000 10.0.0.1:80 [::1]:5000 my-own.example") {
+		for name, want := range map[string]string{"1": host + "/manifests/a:1", d: host + "/manifests/a@" + d} {
+			if statusOf(g, "HEAD", "/v2/"+host+"/manifests/a/manifests/"+name, ""); asked != want {
+				t.Errorf("got %s, want %s", asked, want)
+			}
 		}
 	}
 }

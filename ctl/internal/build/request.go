@@ -36,7 +36,7 @@ type Source struct {
 	Pull       bool     // ask the registries for newer base images
 }
 
-// Options go to Buildah as they are.
+// Options go to BuildKit as they are.
 type Options struct {
 	Args, Labels []string // NAME=VALUE
 	Hosts        []string // NAME:ADDRESS
@@ -52,9 +52,9 @@ type Request struct {
 	Options
 	Dockerfile []byte
 	Secrets    map[string][]byte
-	Store      string        // as the task has it
-	Current    digest.Digest // of the image that has the first tag, if any
+	Store      string // as the task has it
 	CacheBytes int64
+	Serial     bool `json:",omitempty"` // run one step at a time
 
 	context *buildContext
 	arch    string
@@ -66,8 +66,12 @@ type report struct {
 	Built digest.Digest `json:",omitempty"`
 	Error string        `json:",omitempty"`
 
-	BaseAdds bool `json:",omitempty"` // with Built: a base image has an ONBUILD ADD
+	BaseAdds bool   `json:",omitempty"` // with Built: an ADD has a URL, perhaps in the ONBUILD of a base image
+	Builder  string `json:",omitempty"` // with Built; release 0.15 has none
 }
+
+// builder names what makes the images of this release. The results of any other are not reused.
+const builder = "buildkit"
 
 // An answer follows a report with Need. It has no digest if the pull has failed.
 type answer struct{ Digest digest.Digest }
@@ -154,12 +158,15 @@ func (r *Request) Run(
 		case err != nil:
 			return nil, ErrCutOff
 		case got.Built != "":
-			result.Built, result.baseAdds = got.Built, got.BaseAdds
+			result.Built, result.reusable = got.Built, !got.BaseAdds && got.Builder == builder
+			result.ByBuildah = got.Builder == ""
 			return result, got.Built.Validate()
 		case got.Need == "":
 			return nil, cmp.Or(pullErr, errors.New(got.Error))
 		}
-		result.Bases[got.Need], pullErr = pull(got.Need)
+		var err error
+		result.Bases[got.Need], err = pull(got.Need)
+		pullErr = cmp.Or(pullErr, err)
 		if json.NewEncoder(to).Encode(answer{result.Bases[got.Need]}) != nil {
 			return nil, ErrCutOff
 		}

@@ -15,10 +15,10 @@ import (
 	"missingos/srv/dc/lazyregexp"
 )
 
-// maxResults are kept for each user. A build whose result has been dropped asks Buildah again.
+// maxResults are kept for each user. A build whose result has been dropped asks BuildKit again.
 const maxResults = 256
 
-// mayDownload matches ADD, for which Buildah's cache also depends on the content of a URL.
+// mayDownload matches ADD, for which BuildKit's cache also depends on the content of a URL.
 var mayDownload = lazyregexp.New(`(?im)^\s*(?:onbuild\s+)?add\b`)
 
 // A Result is a build that has succeeded. One with the same inputs and base images would find every step in the cache,
@@ -28,7 +28,8 @@ type Result struct {
 	Bases  map[string]digest.Digest // by reference
 	Built  digest.Digest
 
-	baseAdds bool // as in a report; such a result is not kept
+	ByBuildah bool `json:"-"` // a node with release 0.15 has built it
+	reusable  bool // only such a result is kept
 }
 
 // Results is the path of a user's latest results. One that is missing or damaged only costs time.
@@ -61,7 +62,7 @@ func (file Results) Find(ctx context.Context, r *Request) *Result {
 
 // Add needs the lock of the user's builds.
 func (file Results) Add(result *Result) {
-	if result.baseAdds {
+	if !result.reusable {
 		return
 	}
 	all := slices.DeleteFunc(file.read(), func(e Result) bool { return e.Inputs == result.Inputs })
@@ -75,7 +76,7 @@ func (file Results) Add(result *Result) {
 // count.
 func (r *Request) newInputs() hash.Hash {
 	sum := sha256.New()
-	fmt.Fprintf(sum, "%q %q %q %q %q %q %q\n", r.Args, r.Labels, r.Hosts, r.Target, r.arch, r.Dockerfile,
+	fmt.Fprintf(sum, "%s %q %q %q %q %q %q %q\n", builder, r.Args, r.Labels, r.Hosts, r.Target, r.arch, r.Dockerfile,
 		slices.Sorted(maps.Keys(r.Secrets)))
 	return sum
 }

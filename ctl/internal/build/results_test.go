@@ -1,6 +1,8 @@
 package build
 
 import (
+	"crypto/sha256"
+	"fmt"
 	"io"
 	"os"
 	"strings"
@@ -37,7 +39,7 @@ func TestOnlyTheSameInputsHaveTheSameResult(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		reports := strings.NewReader(`{"Need": "base"} {"Built": "` + built.String() + `"}`)
+		reports := strings.NewReader(`{"Need": "base"} {"Builder": "buildkit", "Built": "` + built.String() + `"}`)
 		pull := func(string) (digest.Digest, error) { return built, nil }
 		result, err := r.Run(t.Context(), io.Discard, reports, pull)
 		if err != nil {
@@ -54,5 +56,29 @@ func TestOnlyTheSameInputsHaveTheSameResult(t *testing.T) {
 		if (got != nil) != c.reused || got != nil && (got.Built != built || got.Bases["base"] != built) {
 			t.Errorf("after a change of %s: got %+v", name, got)
 		}
+	}
+}
+
+func TestNoResultOfBuildahIsReused(t *testing.T) {
+	r, err := (&Source{Context: t.TempDir(), Inline: "FROM scratch"}).Read()
+	if err != nil {
+		t.Fatal(err)
+	}
+	built, results := digest.FromString("image"), Results(t.TempDir()+"/results")
+	result, err := r.Run(t.Context(), io.Discard, strings.NewReader(`{"Built": "`+built.String()+`"}`), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if results.Add(result); results.Find(t.Context(), r) != nil {
+		t.Error("that of a node with release 0.15 was kept")
+	}
+	inputs := sha256.New() // as release 0.15 has them
+	fmt.Fprintf(inputs, "[] [] [] %q %q %q []\n", "", "", r.Dockerfile)
+	if err := r.context.pack(t.Context(), inputs); err != nil {
+		t.Fatal(err)
+	}
+	results.Add(&Result{Inputs: fmt.Sprintf("%x", inputs.Sum(nil)), Built: built, reusable: true})
+	if results.Find(t.Context(), r) != nil {
+		t.Error("one that release 0.15 has kept was found")
 	}
 }

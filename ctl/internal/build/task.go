@@ -1,66 +1,70 @@
 package build
 
 import (
-	"bufio"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"os"
-	"os/exec"
 	"os/signal"
-	"strings"
 	"syscall"
 	"time"
 
-	"github.com/opencontainers/go-digest"
-
-	"missingos/ctl/internal/pull"
-	"missingos/scheduler/driver/tools"
+	"missingos/ctl/internal/resumable"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc/retry"
 )
 
 // The processes of a build's task.
 const (
-	Hold  = "hold"  // the task's own command, which ends after the session, so also if the caller is killed
-	Enter = "enter" // the session's command, which starts the next in new namespaces
-	serve = "serve"
+	hold  = "hold"  // the task's own command, which serves the caller
+	relay = "relay" // the command of a session, which joins that to hold
+	enter = "enter" // the command of a session of release 0.15, which serves the caller itself while hold waits
 )
 
 const (
-	holdSocket    = "/tmp/hold"
+	relaySocket   = "/tmp/relay"
+	enterSocket   = "/tmp/hold"
 	attachTimeout = 2 * time.Minute
 	drainTime     = 10 * time.Second // in which the caller gets the rest of the output, and usually kills the task
 )
 
-// Command is the command line of a process in the task.
-func Command(role string) []string {
-	return []string{jobspec.PullProgram, "image", "build", "--task", role}
+// unknownRole is how release 0.15 refuses a relay too.
+const unknownRole = "is no process of a build"
+
+func command(role string, args ...string) []string {
+	return append([]string{jobspec.PullProgram, "image", "build", "--task", role}, args...)
 }
 
-// RunInTask is that process.
-func RunInTask(ctx context.Context, role string) error {
+// RunInTask is one of those processes.
+func RunInTask(ctx context.Context, role string, args []string) error {
 	if self, _ := os.Executable(); self != jobspec.PullProgram {
 		return errors.New("--task is only for the task of a build")
 	}
 	ctx, stop := signal.NotifyContext(ctx, syscall.SIGHUP, syscall.SIGPIPE)
 	defer stop()
 	switch {
-	case role == Hold:
-		return hold(ctx)
-	case role == Enter:
-		return enter(ctx)
-	case role == serve && os.Getppid() == 1: // it kills all other processes that it sees
-		return serveCaller(ctx)
+	case role == hold && len(args) == 0:
+		return holdForSession(ctx)
+	case role == hold:
+		return serveRelays(ctx, args)
+	case role == relay:
+		return runRelay(ctx)
+	case role == enter:
+		holder, err := dialHolder(ctx, enterSocket)
+		if err != nil {
+			return err
+		}
+		defer holder.Close()
+		return serveCaller(ctx, os.Stdin, os.Stdout, os.Stderr)
 	}
-	return fmt.Errorf("%q is no process of a build", role)
+	return fmt.Errorf("%q %s", role, unknownRole)
 }
 
-func hold(ctx context.Context) error {
-	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: holdSocket})
+// holdForSession ends after the session of a caller of release 0.15, so also if that is killed.
+func holdForSession(ctx context.Context) error {
+	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: enterSocket})
 	if err != nil {
 		return err
 	}
@@ -77,85 +81,78 @@ func hold(ctx context.Context) error {
 	return err
 }
 
-// enter gives serve the right to mount, with all ids of the task. A shell is process 1, to reap what RUN leaves.
-func enter(ctx context.Context) error {
-	holder, err := net.Dial("unix", holdSocket)
-	for began := time.Now(); err != nil && time.Since(began) < attachTimeout && retry.Sleep(ctx, 5*time.Millisecond); {
-		holder, err = net.Dial("unix", holdSocket)
+// serveRelays serves the caller over any number of sessions. It ends when the caller has gone.
+func serveRelays(ctx context.Context, args []string) error {
+	caller, err := parseClaim(args)
+	if err != nil {
+		return err
 	}
+	l, err := net.Listen("unix", relaySocket)
+	if err != nil {
+		return err
+	}
+	defer l.Close()
+	s := resumable.New()
+	go func() {
+		for session, err := l.Accept(); err == nil; session, err = l.Accept() {
+			go func() {
+				defer session.Close()
+				if _, err := io.WriteString(session, greeting); err == nil {
+					_ = s.Carry(session, session) // the caller connects again
+				}
+			}()
+		}
+	}()
+	gone := errors.New("the caller has gone")
+	go s.EndIfAbandoned(resumable.Timeout, gone)
+	go func() {
+		for retry.Sleep(ctx, time.Second) {
+			if connected, _ := s.State(); !connected && caller.hasEnded() {
+				break
+			}
+		}
+		s.End(gone)
+	}()
+
+	stderr, status := resumable.Writer{To: s, Stderr: true}, 0
+	input := &resumable.Reader{From: s, Stderr: io.Discard}
+	if err := serveCaller(ctx, input, resumable.Writer{To: s}, lossy{stderr}); err != nil {
+		fmt.Fprintln(stderr, "dcctl:", err)
+		status = 1
+	}
+	for err = s.Put(&resumable.Packet{Exited: true, Status: status}); err == nil; {
+		_, err = s.Take() // the caller kills the task when it has got everything
+	}
+	return nil
+}
+
+// A lossy writer never fails, so that a builder without a caller is not ended by SIGPIPE before it has cleaned up.
+type lossy struct{ to io.Writer }
+
+func (w lossy) Write(p []byte) (int, error) {
+	_, _ = w.to.Write(p)
+	return len(p), nil
+}
+
+func runRelay(ctx context.Context) error {
+	holder, err := dialHolder(ctx, relaySocket)
 	if err != nil {
 		return err
 	}
 	defer holder.Close()
-	uids, uidErr := ownIDs("uid_map")
-	gids, gidErr := ownIDs("gid_map")
-	if err := errors.Join(uidErr, gidErr); err != nil {
-		return err
-	}
-	cmd := exec.Command("/bin/sh", append([]string{"-c", `"$@"; exit $?`, "sh"}, Command(serve)...)...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
-	cmd.SysProcAttr = &syscall.SysProcAttr{
-		Cloneflags:  syscall.CLONE_NEWUSER | syscall.CLONE_NEWNS | syscall.CLONE_NEWPID,
-		UidMappings: uids, GidMappings: gids, GidMappingsEnableSetgroups: true,
-	}
-	return cmd.Run()
-}
-
-// ownIDs maps each id of this user namespace to itself.
-func ownIDs(file string) (ids []syscall.SysProcIDMap, _ error) {
-	text, err := os.ReadFile("/proc/self/" + file)
-	for line := range strings.Lines(string(text)) {
-		var first, outside, size int
-		if _, err := fmt.Sscan(line, &first, &outside, &size); err != nil {
-			return nil, err
-		}
-		ids = append(ids, syscall.SysProcIDMap{ContainerID: first, HostID: first, Size: size})
-	}
-	return ids, err
-}
-
-// serveCaller is the task's end of a build. It reports the result before it cleans up.
-func serveCaller(ctx context.Context) error {
-	in, reports := bufio.NewReader(os.Stdin), json.NewEncoder(os.Stdout)
-	var r Request
-	if err := receive(in, &r); err != nil {
-		return err
-	}
-	err := os.Mkdir(contextDir, 0o755)
-	if err == nil {
-		err = tools.Copy{From: tools.Stream, To: contextDir}.Unpack(in)
-	}
-	if err == nil {
-		err = openCache()
-	}
-	if err != nil {
-		return reports.Encode(report{Error: "prepare the build: " + err.Error()})
-	}
-
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	answers := make(chan answer, 1)
+	defer context.AfterFunc(ctx, func() { holder.Close() })()
 	go func() { // it ends with the process
-		defer cancel()
-		for a := (answer{}); receive(in, &a) == nil; a = (answer{}) {
-			answers <- a
-		}
+		defer holder.Close()
+		_, _ = io.Copy(holder, os.Stdin)
 	}()
-	g := newRegistry(pull.Store(r.Store), func(reference string) digest.Digest {
-		_ = reports.Encode(report{Need: reference}) // the input ends too
-		select {
-		case a := <-answers:
-			return a.Digest
-		case <-ctx.Done():
-			return ""
-		}
-	})
-	built, err := runBuildah(ctx, &r, g)
-	result := report{Built: built, BaseAdds: g.baseAdds.Load()}
-	if err != nil {
-		result = report{Error: err.Error()}
+	_, _ = io.Copy(os.Stdout, holder) // the stream tells whether anything is missing
+	return nil
+}
+
+func dialHolder(ctx context.Context, socket string) (net.Conn, error) {
+	holder, err := net.Dial("unix", socket)
+	for began := time.Now(); err != nil && time.Since(began) < attachTimeout && retry.Sleep(ctx, 5*time.Millisecond); {
+		holder, err = net.Dial("unix", socket)
 	}
-	_ = reports.Encode(result) // the caller may be gone
-	_ = syscall.Kill(-1, syscall.SIGKILL)
-	return closeCache(r.CacheBytes)
+	return holder, err
 }

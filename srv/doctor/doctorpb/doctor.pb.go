@@ -281,6 +281,7 @@ type Facts struct {
 	PortsBlocked       []*Unreachable         `protobuf:"bytes,24,rep,name=ports_blocked,json=portsBlocked,proto3" json:"ports_blocked,omitempty"`             // those of them that it could not connect to
 	Filesystems        []*Filesystem          `protobuf:"bytes,25,rep,name=filesystems,proto3" json:"filesystems,omitempty"`                                   // of its directory and its further disks; since 0.15
 	DeviceGaps         []string               `protobuf:"bytes,26,rep,name=device_gaps,json=deviceGaps,proto3" json:"device_gaps,omitempty"`                   // why tasks cannot have some devices; each is "fault; advice"; since 0.15
+	NoBuilds           string                 `protobuf:"bytes,27,opt,name=no_builds,json=noBuilds,proto3" json:"no_builds,omitempty"`                         // why it cannot build images though it has nested containers: "fault; advice"; since 0.16
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -495,6 +496,13 @@ func (x *Facts) GetDeviceGaps() []string {
 		return x.DeviceGaps
 	}
 	return nil
+}
+
+func (x *Facts) GetNoBuilds() string {
+	if x != nil {
+		return x.NoBuilds
+	}
+	return ""
 }
 
 type Filesystem struct {
@@ -793,7 +801,7 @@ const file_doctor_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04json\x18\x02 \x01(\bR\x04json\"!\n" +
 	"\vAlertsReply\x12\x12\n" +
-	"\x04text\x18\x01 \x01(\fR\x04text\"\xbe\a\n" +
+	"\x04text\x18\x01 \x01(\fR\x04text\"\xdb\a\n" +
 	"\x05Facts\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1b\n" +
 	"\tno_answer\x18\x02 \x01(\tR\bnoAnswer\x12\x17\n" +
@@ -825,7 +833,8 @@ const file_doctor_proto_rawDesc = "" +
 	"\rports_blocked\x18\x18 \x03(\v2\x19.dc.doctor.v1.UnreachableR\fportsBlocked\x12:\n" +
 	"\vfilesystems\x18\x19 \x03(\v2\x18.dc.doctor.v1.FilesystemR\vfilesystems\x12\x1f\n" +
 	"\vdevice_gaps\x18\x1a \x03(\tR\n" +
-	"deviceGaps\"2\n" +
+	"deviceGaps\x12\x1b\n" +
+	"\tno_builds\x18\x1b \x01(\tR\bnoBuilds\"2\n" +
 	"\n" +
 	"Filesystem\x12\x10\n" +
 	"\x03dir\x18\x01 \x01(\tR\x03dir\x12\x12\n" +

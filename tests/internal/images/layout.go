@@ -94,7 +94,7 @@ func Build(name, layout string, o Options) error {
 		oci.Platform
 		Config map[string]json.RawMessage `json:"config"`
 		RootFS oci.RootFS                 `json:"rootfs"`
-		// Buildah wants an entry for each layer of a base image.
+		// Builders want an entry for each layer of a base image.
 		History []oci.History `json:"history"`
 	}{oci.Platform{OS: "linux", Architecture: runtime.GOARCH}, config, rootFS, history}))
 	w.tag(w.blob(oci.MediaTypeImageManifest, encode(manifest)), cmp.Or(o.Tag, "latest"))

@@ -1,0 +1,49 @@
+package driver
+
+import (
+	"errors"
+	"maps"
+	"os/exec"
+	"slices"
+
+	"missingos/scheduler/jobspec"
+	"missingos/srv/dc/buildjob"
+)
+
+// WhyNoBuilds tells what a node with nested containers lacks for building images, as "fault; advice". It is empty if
+// the node lacks nothing, or has no nested containers.
+func (d *Driver) WhyNoBuilds() string {
+	if !d.nests() {
+		return ""
+	}
+	if _, err := d.findBuilder(); err != nil {
+		return err.Error()
+	}
+	return ""
+}
+
+// findBuilder returns the programs of a build, by their paths in its task.
+func (d *Driver) findBuilder() (map[string]string, error) {
+	builder, err := d.findProgram("dc-build")
+	if err != nil {
+		return nil, err
+	}
+	if runc, err := exec.LookPath("runc"); err == nil {
+		return map[string]string{buildjob.Program: builder, buildjob.Runc: runc}, nil
+	}
+	if d.runtime == nil {
+		return nil, errors.New("this node has no runc; install that package")
+	}
+	return map[string]string{buildjob.Program: builder, buildjob.Crun: d.runtime[0]}, nil
+}
+
+// provideBuilder follows providePuller, and adds those programs to the task of a build.
+func (p *Process) provideBuilder() error {
+	command, building := p.Task().Spec.Command, []string{jobspec.PullProgram, "image", "build"}
+	if p.Programs == nil || !slices.Equal(command[:min(len(command), len(building))], building) {
+		return nil
+	}
+	programs, err := p.driver.findBuilder()
+	maps.Copy(p.Programs, programs)
+	return err
+}
