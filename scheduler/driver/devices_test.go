@@ -39,6 +39,7 @@ containerEdits:
 const standInHook = `#!/bin/sh -e
 cd "$(sed 's/.*"bundle":"\([^"]*\)".*/\1/')"
 cd "$(sed 's/.*"root":{"path":"\([^"]*\)".*/\1/' config.json)"
+mkdir -p run/hook; mount -n -t tmpfs tmpfs run/hook; : > run/hook/params; mount -n --bind run/hook/params proc/cmdline
 ln -s libcuda.so.999 usr/lib/stand-in/libcuda.so.1
 echo "hook${OF_USER}" > etc/stand-in.cache
 grep -q ' 0 *4294967295' /proc/self/uid_map && echo host > etc/stand-in.user || echo namespace > etc/stand-in.user

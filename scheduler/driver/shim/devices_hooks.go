@@ -100,6 +100,10 @@ func (d *deviceSetup) runHooks() {
 		text, err := json.Marshal(config)
 		return errors.Join(err, os.WriteFile(hookBundle+"/config.json", text, 0o600))
 	})
+	// NVIDIA's hook covers a file of /proc, so that its library makes no device files, which a task cannot do anyway.
+	// The task gets a new /proc, since a covered file would keep nested containers from mounting theirs.
+	d.mount("proc", root+"/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "")
+	defer d.do("unmount", "/proc", func() error { return unix.Unmount(root+"/proc", unix.MNT_DETACH) })
 	defer unix.Umask(unix.Umask(0o022))
 	for _, h := range d.Hooks.CreateContainer {
 		d.do("run the hook", h.Args[0], func() error { return runHook(h) })

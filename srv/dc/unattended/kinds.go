@@ -18,6 +18,7 @@ const (
 	Replicas      Kind = "replica-maintenance-failing"
 	Tasks         Kind = "task-cleanup-failing"
 	Trims         Kind = "trim-failing"
+	GPUs          Kind = "gpu-missing"
 	LocalState    Kind = "local-state-failing"
 	Archive       Kind = "archive-failing"
 	SpanExport    Kind = "span-export-failing"
@@ -45,6 +46,7 @@ var actions = map[Kind]string{
 	Replicas:      checkNode,
 	Tasks:         "remove on that node what is in the way, such as a mount or an immutable file; see `dcctl log`",
 	Trims:         "read `dmesg` on that node, and restart the jobs that have the disk, so that it is mounted again",
+	GPUs:          "load the driver on that node, or generate its CDI spec again; see `dcctl doctor`",
 	LocalState:    checkNode,
 	Archive:       "see with `dcctl data status` that /dc/data has space and can be written from that node",
 	SpanExport:    "repair the collector, or correct `dcd run --otlp`",

@@ -26,6 +26,9 @@ type Catalog struct {
 
 	offered map[string]*device
 	gpus    []gpu // by number
+
+	gpuFiles string // see describeGPUFiles
+	lostGPU  error  // why the first GPU that a task could not have is left out
 }
 
 // A device is one name in a spec.
@@ -41,6 +44,7 @@ func load(files []specFile) *Catalog {
 	c := &Catalog{offered: map[string]*device{}}
 	all := c.usable(c.read(files))
 	c.gpus = findGPUs(all)
+	c.gpuFiles = c.describeGPUFiles()
 	for _, d := range all {
 		d.gpus = c.gpusOf(d)
 		switch reserved := jobspec.GPUsInName(d.name); {
@@ -118,6 +122,9 @@ func (c *Catalog) usable(byName map[string]*cdi.Device) (all []*device) {
 		if _, err := resolve([]*device{d}); err != nil {
 			c.report("a device of the CDI spec %s is left out: %s; load its driver, or generate the spec again",
 				path, oneLine(err.Error()))
+			if jobspec.GPUsInName(name) != 0 {
+				c.lostGPU = cmp.Or(c.lostGPU, fmt.Errorf("%s of %s: %s", name, path, oneLine(err.Error())))
+			}
 			continue
 		}
 		if err := jobspec.CheckDeviceName(name); err != nil {

@@ -164,6 +164,31 @@ func TestTheInventoryFollowsItsFiles(t *testing.T) {
 	}
 }
 
+func TestTheHostsFilesCountAndNotTheNumbersOfASpec(t *testing.T) {
+	link := t.TempDir() + "/card"
+	in := inventory(t, map[string]string{"a/a.yaml": `{cdiVersion: 0.6.0, kind: amd.com/gpu, devices: [{name: "0",
+  containerEdits: {deviceNodes: [{path: /dev/card, hostPath: ` + link + `, type: c, major: 1, minor: 7}]}}]}`})
+	for _, target := range []string{"/dev/zero", "/dev/null", "/dev/no-such", "/etc/passwd", "/dev/zero"} {
+		if err := errors.Join(os.RemoveAll(link), os.Symlink(target, link)); err != nil {
+			t.Fatal(err)
+		}
+		in.looked, in.checked = in.looked.Add(-lookEvery), in.checked.Add(-retryEvery)
+		c, host := in.Catalog(), unix.Stat_t{}
+		if unix.Stat(target, &host) != nil || host.Rdev == 0 {
+			if c.GPUs() != 0 || c.lostGPU == nil || !strings.Contains(fmt.Sprint(c.Problems), link) {
+				t.Errorf("%s: %+v", target, c)
+			}
+			continue
+		}
+		if c.GPUs() != 1 || c.lostGPU != nil {
+			t.Fatalf("%s: %+v", target, c)
+		}
+		if got, err := c.Resolve([]string{"amd.com/gpu=0"}); err != nil || got.Files[0].Number != host.Rdev {
+			t.Errorf("%s: %+v, %v", target, got, err)
+		}
+	}
+}
+
 func FuzzSpec(f *testing.F) {
 	f.Add(nvidia)
 	f.Add("cdiVersion: 0.6.0\nkind: a.com/gpu\ndevices: [{name: a, containerEdits: {env: [A=b], mounts: [null]}}]")

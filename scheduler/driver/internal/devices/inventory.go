@@ -1,6 +1,7 @@
 package devices
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"os"
@@ -11,12 +12,14 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/unattended"
 )
 
 const (
 	// lookEvery is how long the directories are not listed again.
 	lookEvery = time.Second
 	// retryEvery is how often specs with problems are read again. They may name files that a driver has made since.
+	// The files of GPUs are looked at as often.
 	retryEvery = 30 * time.Second
 	// maxSpecBytes is the size of a spec file. A larger one is reported.
 	maxSpecBytes = 4 * dc.MiB
@@ -28,10 +31,10 @@ type Inventory struct {
 	dev  string // the host's /dev
 	log  *slog.Logger
 
-	mu             sync.Mutex
-	catalog        *Catalog
-	files          []specFile
-	looked, loaded time.Time
+	mu              sync.Mutex
+	catalog         *Catalog
+	files           []specFile
+	looked, checked time.Time // when the specs were listed, and when the files that they name were looked at
 }
 
 // A specFile differs whenever the file has been written.
@@ -48,7 +51,7 @@ func NewInventory(dirs []string, log *slog.Logger) *Inventory {
 	return &Inventory{dirs: dirs, dev: "/dev", log: log, catalog: &Catalog{}}
 }
 
-// Catalog returns the same catalog until a spec changes.
+// Catalog returns the same catalog until a spec or the file of a GPU changes.
 func (in *Inventory) Catalog() *Catalog {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -57,7 +60,10 @@ func (in *Inventory) Catalog() *Catalog {
 	}
 	in.looked = time.Now()
 	files, old := listSpecs(in.dirs), in.catalog
-	due := in.loaded.IsZero() || len(old.Problems) > 0 && time.Since(in.loaded) >= retryEvery
+	due := in.checked.IsZero()
+	if !due && time.Since(in.checked) >= retryEvery {
+		in.checked, due = time.Now(), len(old.Problems) > 0 || old.describeGPUFiles() != old.gpuFiles
+	}
 	if !due && slices.Equal(files, in.files) {
 		return old
 	}
@@ -67,8 +73,9 @@ func (in *Inventory) Catalog() *Catalog {
 	if len(c.gpus) == 0 {
 		c.Problems = append(c.Problems, missingSpecs(in.dev, in.dirs[0])...)
 	}
-	in.catalog, in.files, in.loaded = c, files, time.Now()
+	in.catalog, in.files, in.checked = c, files, time.Now()
 	in.logChanges(old, c)
+	unattended.GPUs.Report(context.Background(), in.log, "offer a GPU", c.lostGPU)
 	return c
 }
 
@@ -76,7 +83,7 @@ func (in *Inventory) Catalog() *Catalog {
 func (in *Inventory) Doubt() {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	in.looked, in.loaded = time.Time{}, time.Time{}
+	in.looked, in.checked = time.Time{}, time.Time{}
 }
 
 func (in *Inventory) logChanges(old, c *Catalog) {

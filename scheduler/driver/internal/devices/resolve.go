@@ -33,6 +33,11 @@ func (c *Catalog) Resolve(names []string) (*shim.Devices, error) {
 
 // resolve has the library edit an empty container, as it does for podman, and takes the result apart.
 func resolve(all []*device) (*shim.Devices, error) {
+	for _, d := range all {
+		if err := checkGPUFiles(d); err != nil {
+			return nil, err
+		}
+	}
 	edits := editsOf(all)
 	if len(edits.NetDevices) > 0 || edits.IntelRdt != nil {
 		return nil, errors.New("netDevices and intelRdt are not supported")
@@ -88,13 +93,17 @@ func deviceFile(d specs.LinuxDevice, nodes []*cdispec.DeviceNode) (shim.DeviceFi
 	if !strings.HasPrefix(file.Path, "/dev/") || shim.IsOwnDevicePath(file.Path) {
 		return file, fmt.Errorf("a sandbox cannot have a device file at %s", d.Path)
 	}
-	access := ""
+	var node *cdispec.DeviceNode // the last one of a path counts
 	for _, n := range nodes {
 		if n.Path == d.Path {
-			access = cmp.Or(n.Permissions, "rw")
+			node = n
 		}
 	}
+	access := cmp.Or(node.Permissions, "rw")
 	file.Mode = map[string]uint32{"c": unix.S_IFCHR, "u": unix.S_IFCHR, "b": unix.S_IFBLK, "p": unix.S_IFIFO}[d.Type]
+	if kind, number, err := hostDevice(node); err == nil {
+		file.Mode, file.Number = kind, number
+	}
 	if strings.Contains(access, "r") {
 		file.Mode |= 0o444
 	}
