@@ -3,7 +3,7 @@ package ctl
 import (
 	"bytes"
 	"context"
-	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
 	"path/filepath"
@@ -15,6 +15,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/lazyregexp"
 	"missingos/srv/dc/pathname"
+	"missingos/srv/dc/strict"
 )
 
 // specPosition begins the errors of a spec. It would mean nothing to a user who has given flags.
@@ -123,12 +124,11 @@ func (r *mapRun) run(ctx context.Context, inputs []string) (err error) {
 	if err := r.setPaths(inputs); err != nil {
 		return err
 	}
-	text, err := json.Marshal(r.spec)
-	if err != nil {
-		return err
-	}
-	if bytes.Contains(bytes.ReplaceAll(text, []byte(`\\`), nil), []byte(`\ufffd`)) { // the encoding of an invalid byte
+	text, err := strict.Marshal(r.spec)
+	if errors.Is(err, strict.ErrNotUTF8) {
 		return usagef(`map: a command or a flag is not UTF-8; write such a byte as $'\xe9' inside the command`)
+	} else if err != nil {
+		return err
 	}
 	if _, err := jobspec.Parse(text); err != nil {
 		return usagef("map: %s", specPosition.ReplaceAllString(err.Error(), ""))

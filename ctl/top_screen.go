@@ -6,8 +6,10 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
-	"github.com/gdamore/tcell/v2"
+	"github.com/gdamore/tcell/v3"
+	"github.com/gdamore/tcell/v3/color"
 
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/units"
@@ -73,8 +75,7 @@ func runTopScreen(ctx context.Context, o *topOptions, s *sampler) error {
 	defer terminal.Fini()
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	events, readings := make(chan tcell.Event), make(chan reading)
-	go terminal.ChannelEvents(events, ctx.Done())
+	readings := make(chan reading)
 	go s.run(ctx, o.every, readings)
 	t := &topScreen{screen: terminal, options: o.psOptions}
 	for {
@@ -88,7 +89,7 @@ func runTopScreen(ctx context.Context, o *topOptions, s *sampler) error {
 			} else if t.listing == nil { // later errors may pass, as when the daemon restarts
 				return r.err
 			}
-		case event := <-events:
+		case event := <-terminal.EventQ():
 			switch e := event.(type) {
 			case nil:
 				return nil
@@ -97,7 +98,7 @@ func runTopScreen(ctx context.Context, o *topOptions, s *sampler) error {
 			case *tcell.EventResize:
 				terminal.Sync()
 			case *tcell.EventKey:
-				if e.Key() == tcell.KeyCtrlC || e.Key() == tcell.KeyRune && e.Rune() == 'q' {
+				if e.Key() == tcell.KeyCtrlC || e.Key() == tcell.KeyRune && e.Str() == "q" {
 					return nil
 				}
 				t.press(e)
@@ -128,7 +129,8 @@ func (t *topScreen) press(key *tcell.EventKey) {
 	const end = 1 << 30 // draw brings it into range
 	switch key.Key() {
 	case tcell.KeyRune:
-		t.pressRune(key.Rune())
+		r, _ := utf8.DecodeRuneInString(key.Str())
+		t.pressRune(r)
 	case tcell.KeyTab:
 		t.view, t.firstRow, t.firstColumn = (t.view+1)%topViews, 0, 0
 	case tcell.KeyUp:
@@ -189,9 +191,9 @@ func (t *topScreen) draw() {
 	t.put(0, fmt.Sprintf("%s  nodes %d  jobs %d  processes %d  sorted by %s",
 		t.readAt.UTC().Format(time.RFC3339), len(v.Nodes), len(v.Jobs), len(t.listing.processes), order), bold)
 	if t.err != nil {
-		t.put(1, proc.Escape(t.err.Error()), bold.Foreground(tcell.ColorRed))
+		t.put(1, proc.Escape(t.err.Error()), bold.Foreground(color.Red))
 	} else if len(v.Missing) > 0 {
-		t.put(1, proc.MissingPrefix+strings.Join(v.Missing, " "), bold.Foreground(tcell.ColorRed))
+		t.put(1, proc.MissingPrefix+strings.Join(v.Missing, " "), bold.Foreground(color.Red))
 	}
 	y, bottom := 2, height-1
 	if t.view == allTables {

@@ -6,7 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/gdamore/tcell/v2"
+	"github.com/gdamore/tcell/v3"
+	"github.com/gdamore/tcell/v3/vt"
 	"github.com/google/go-cmp/cmp"
 
 	"missingos/srv/proc"
@@ -39,24 +40,37 @@ func TestTopSumsNodesAndJobs(t *testing.T) {
 	}
 }
 
+// A squareScreen may be smaller than any terminal.
+type squareScreen struct {
+	tcell.Screen
+	size int
+}
+
+func (s squareScreen) Size() (width, height int) { return s.size, s.size }
+
 func TestTopScrollsWithinItsRowsOnAnyScreen(t *testing.T) {
 	l := &listing{missing: []string{"n9"}}
 	for pid := 1; pid <= 100; pid++ {
 		l.processes = append(l.processes, proc.Process{Node: "n1", PID: pid, Command: fmt.Sprintf("<%d>", pid)})
 	}
-	terminal := tcell.NewSimulationScreen("")
-	if err := terminal.Init(); err != nil {
+	window := vt.NewMockTerm(vt.MockOptSize{X: 80, Y: 25})
+	terminal, err := tcell.NewTerminfoScreenFromTty(window, tcell.OptTerm("xterm"))
+	if err == nil {
+		err = terminal.Init()
+	}
+	if err != nil {
 		t.Fatal(err)
 	}
 	defer terminal.Fini()
 	s := &topScreen{screen: terminal, options: psOptions{order: proc.ByPID}, listing: l}
 	press := func(key tcell.Key, r rune) string {
-		s.press(tcell.NewEventKey(key, r, 0))
+		s.press(tcell.NewEventKey(key, string(r), 0))
 		s.draw()
 		var text strings.Builder
-		cells, _, _ := terminal.GetContents()
-		for _, c := range cells {
-			text.WriteString(string(c.Runes))
+		width, height := terminal.Size()
+		for at := range width * height {
+			cell, _, _ := terminal.Get(at%width, at/width)
+			text.WriteString(cell)
 		}
 		return text.String()
 	}
@@ -79,7 +93,7 @@ func TestTopScrollsWithinItsRowsOnAnyScreen(t *testing.T) {
 		}
 	}
 	for size := range 12 {
-		terminal.SetSize(size, size)
+		s.screen = squareScreen{terminal, size}
 		for range topViews {
 			press(tcell.KeyTab, 0)
 			if press(tcell.KeyEnd, 0); s.firstRow < 0 || s.firstRow > len(l.processes) {

@@ -59,6 +59,7 @@ func newPacker(format int) packer {
 
 type s2Packer struct{}
 
+//lint:ignore SA1019 S2 is part of the format
 func (s2Packer) pack(buf, payload []byte) []byte { return s2.Encode(buf[:cap(buf)], payload) }
 
 func (s2Packer) unpack(packed []byte, size int) ([]byte, error) {

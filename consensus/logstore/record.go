@@ -149,6 +149,7 @@ func (m *room) encodeEntry(g dc.GroupID, l *raft.Log) record {
 	b = append(b, l.Data...)
 	r := record{kind: kindEntry, group: g, index: l.Index}
 	if plain := b[begin:]; len(plain) > compressAbove {
+		//lint:ignore SA1019 S2 is part of the format
 		if m.packed = s2.Encode(m.packed[:cap(m.packed)], plain); len(m.packed) < len(plain)*7/8 {
 			b, r.flags = append(b[:begin], m.packed...), flagCompressed
 		}

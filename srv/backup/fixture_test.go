@@ -231,6 +231,7 @@ func newFixture(t *testing.T, encrypted bool) *fixture {
 }
 
 func newIdentity(t *testing.T) *age.X25519Identity {
+	//lint:ignore SA1019 backups may have X25519 keys
 	id, err := age.GenerateX25519Identity()
 	if err != nil {
 		t.Fatal(err)

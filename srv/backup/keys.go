@@ -116,6 +116,7 @@ func recipientsIn(text string) (recipients []age.Recipient, badLine int) {
 		if line == "" {
 			continue
 		}
+		//lint:ignore SA1019 backups may have X25519 keys
 		parsed, err := age.ParseRecipients(strings.NewReader(strings.ToLower(line)))
 		if err != nil {
 			return nil, i + 1

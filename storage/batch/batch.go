@@ -108,6 +108,7 @@ func (b *Builder) Finish(compress bool) []byte {
 	}
 	if size := b.Bytes(); compress && size >= packBytes {
 		room := packRooms.Get().(*[]byte)
+		//lint:ignore SA1019 S2 is part of the format
 		if *room = s2.Encode((*room)[:cap(*room)], b.body()); len(*room) < size-size/8 {
 			// In a buffer of its own: who keeps the batch counts its length, and the old one may be ten thousand times that.
 			flags, b.buf = flags|packedBit, append(make([]byte, headBytes, headBytes+len(*room)), *room...)

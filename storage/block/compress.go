@@ -43,6 +43,7 @@ func promising(data []byte) bool {
 	saved := 0
 	for i := range probes {
 		at := (len(data) - probeBytes) / (probes - 1) * i
+		//lint:ignore SA1019 S2 is part of the format
 		saved += max(0, probeBytes-len(s2.Encode(*buf, data[at:at+probeBytes])))
 	}
 	return saved >= probes*probeBytes/(2*leastGain)
@@ -71,6 +72,7 @@ func compress(data, buf []byte) (out, table []byte) {
 	defer GiveBack(back)
 	end := 0
 	for unit := range slices.Chunk(data, unitBytes) {
+		//lint:ignore SA1019 S2 is part of the format
 		small := s2.Encode(buf[end:], unit)
 		// Every replica would make the same mistake, and only a reader find out: so what is stored has been decoded once.
 		if got := (*back)[:len(unit)]; len(small) >= len(unit) || expand(got, small) != nil || !bytes.Equal(got, unit) {

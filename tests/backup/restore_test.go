@@ -134,6 +134,7 @@ func number(n node, attribute, path string) uint64 {
 }
 
 func newIdentity(t *testing.T) (recipient, file string) {
+	//lint:ignore SA1019 backups may have X25519 keys
 	id, err := age.GenerateX25519Identity()
 	file = filepath.Join(t.TempDir(), "identity")
 	if err == nil {

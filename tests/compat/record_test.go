@@ -92,6 +92,7 @@ func (m *machine) pack(archive string) {
 // recordBackup stores a backup of m, and returns what the release prints after restoring it.
 func (m *machine) recordBackup(release string) string {
 	t := m.t
+	//lint:ignore SA1019 backups may have X25519 keys
 	key, err := age.GenerateX25519Identity()
 	must(t, err)
 	must(t, os.WriteFile(m.scratch+"/key.txt", []byte(key.String()+"\n"), 0o600))

@@ -81,6 +81,7 @@ func newCluster(t *testing.T, v version, members int) *cluster {
 	evidence.Watch(t, root)
 
 	must(t, os.Mkdir(c.outside(""), 0o755))
+	//lint:ignore SA1019 backups may have X25519 keys
 	identity, err := age.GenerateX25519Identity()
 	must(t, err)
 	must(t, os.WriteFile(c.outside("identity"), []byte(identity.String()+"\n"), 0o600))

@@ -208,6 +208,7 @@ func (cluster) Release(dc.GroupID) {}
 func backUp(t *testing.T, encrypted bool, states ...cluster) *destination {
 	d, cfg := &destination{objects: map[string][]byte{}}, backup.WriterConfig{Cluster: states[0].cut.Cluster}
 	if encrypted {
+		//lint:ignore SA1019 backups may have X25519 keys
 		id, err := age.GenerateX25519Identity()
 		must(t, err)
 		d.identities, cfg.Recipients = []age.Identity{id}, []string{id.Recipient().String()}

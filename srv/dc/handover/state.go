@@ -3,13 +3,13 @@
 package handover
 
 import (
-	"bytes"
 	"encoding/json"
-	"errors"
 	"maps"
 	"sync"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc/strict"
 )
 
 // A State is a set of named values and descriptors, each of which can be taken once. Its methods may be called
@@ -30,11 +30,7 @@ func New() (_ *State, started func()) {
 
 // Marshal encodes a value as JSON. It refuses a string that is not UTF-8, which JSON would change; use []byte.
 func Marshal[T any](value T) (json.RawMessage, error) {
-	text, err := json.Marshal(value)
-	if bytes.Contains(bytes.ReplaceAll(text, []byte(`\\`), nil), []byte(`\ufffd`)) {
-		return nil, errors.New("it has a name that is not UTF-8")
-	}
-	return text, err
+	return strict.Marshal(value)
 }
 
 // Put stores a value. A later release must be able to decode it, or must use another name.

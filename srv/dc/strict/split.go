@@ -2,8 +2,7 @@ package strict
 
 import (
 	"bytes"
-
-	"github.com/go-json-experiment/json/jsontext"
+	"encoding/json/jsontext"
 
 	"missingos/srv/dc/lazyregexp"
 )
