@@ -203,13 +203,29 @@ func (d *decoder) offset() int64  { return int64(d.uint32())<<32 | int64(d.uint3
 func (d *decoder) bytes() []byte  { return d.take(d.uint32()) }
 func (d *decoder) string() string { return string(d.bytes()) }
 
-// attrs reads the last field of a request.
+// attrs reads the last field of a request (draft-ietf-secsh-filexfer-02, section 5). It skips extended attributes.
 func (d *decoder) attrs() (sftp.FileAttrFlags, *sftp.FileStat) {
-	flags := d.uint32()
-	r := sftp.Request{Flags: flags, Attrs: d.rest}
-	attrs := r.Attributes()
-	if attrs == nil {
-		d.err = sftp.ErrSSHFxBadMessage
+	const size, owners, permissions, times, extended = 1, 2, 4, 8, 1 << 31
+	flags, attrs := d.uint32(), &sftp.FileStat{}
+	has := sftp.FileAttrFlags{
+		Size: flags&size != 0, UidGid: flags&owners != 0, Permissions: flags&permissions != 0, Acmodtime: flags&times != 0,
 	}
-	return r.AttrFlags(), attrs
+	if has.Size {
+		attrs.Size = uint64(d.offset())
+	}
+	if has.UidGid {
+		attrs.UID, attrs.GID = d.uint32(), d.uint32()
+	}
+	if has.Permissions {
+		attrs.Mode = d.uint32()
+	}
+	if has.Acmodtime {
+		attrs.Atime, attrs.Mtime = d.uint32(), d.uint32()
+	}
+	if flags&extended != 0 {
+		for pairs := d.uint32(); pairs > 0 && d.err == nil; pairs-- {
+			_, _ = d.bytes(), d.bytes()
+		}
+	}
+	return has, attrs
 }

@@ -9,6 +9,7 @@ import (
 	"regexp/syntax"
 	"strconv"
 	"strings"
+	"sync"
 	"text/template"
 	"text/template/parse"
 	"time"
@@ -71,8 +72,16 @@ func call(function string, args ...parse.Node) *parse.CommandNode {
 	return &parse.CommandNode{Args: append([]parse.Node{parse.NewIdentifier(function)}, args...)}
 }
 
+// parsedAction is copied for each new action, which can be printed only if it has the delimiters of a tree.
+var parsedAction = sync.OnceValue(func() *parse.ActionNode {
+	trees, _ := parse.Parse("action", "{{0}}", "", "") // it is well-formed
+	return trees["action"].Root.Nodes[0].(*parse.ActionNode)
+})
+
 func printing(command *parse.CommandNode) *parse.ActionNode {
-	return &parse.ActionNode{Pipe: &parse.PipeNode{Cmds: []*parse.CommandNode{command}}}
+	action := *parsedAction()
+	action.Pipe = &parse.PipeNode{Cmds: []*parse.CommandNode{command}}
+	return &action
 }
 
 func meterNode(node parse.Node) error {
