@@ -25,7 +25,7 @@ func TestWithOpenSSHsClient(t *testing.T) {
 		{"unread output", `ssh task yes | head -1`, "y\n"},
 		{"settings", `ssh task 'umask; echo $0 ${PWD#$HOME}${SSH_TTY-none}'`, "0022\nbash none\n"},
 		{"signals", `ssh task 'grep -cE "Sig(Ign|Blk):.*[08]0{7}$" /proc/self/status'`, "2\n"},
-		{"descriptors", `ssh -tt task 'ls -l /proc/$$/fd | grep -cE "ptmx|$SSH_TTY$"'`, "3\r\n"},
+		{"descriptors", `ssh -tt task 'ls -l /proc/$$/fd >fds; grep -cE "ptmx|$SSH_TTY$" fds'`, "3\r\n"},
 		{"variables", `ssh -o 'SetEnv LANG=C LC_X=x Y=y' task 'echo $LANG $LC_X $Y'`, "C x\n"},
 		{"own variables", `ssh task 'echo $PORT_SSH $DC_SSH_GATEWAY_KEY.'`, ".\n"},
 		{"login shell", `echo 'shopt -q login_shell && echo $0' | ssh task | tail -1`, "-bash\n"},
