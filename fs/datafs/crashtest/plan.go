@@ -145,7 +145,7 @@ func (p *planner) extend(path string) { p.write(path, os.O_APPEND) }
 func (p *planner) write(path string, flags int) {
 	w, e := p.w, p.names[path]
 	p.add(fmt.Sprintf("open %s with flags %#o", path, flags), func(dir string) (err error) {
-		w.open, err = os.OpenFile(dir+path, os.O_WRONLY|flags, 0o600)
+		w.open, err = openFile(dir+path, os.O_WRONLY|flags, 0o600)
 		return err
 	})
 	data := p.noise[p.r.IntN(len(p.noise)/2):][:pick(p.r, sizes)]
@@ -211,7 +211,7 @@ func (p *planner) sync(path string) {
 
 // Sync calls fsync(2) on a file or directory.
 func Sync(path string) error {
-	f, err := os.Open(path)
+	f, err := openFile(path, os.O_RDONLY, 0)
 	if err != nil {
 		return err
 	}
