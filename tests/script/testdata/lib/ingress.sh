@@ -4,7 +4,7 @@ free_port() {
 import random, socket
 while True:
     try:
-        port = random.randrange(10000, 20000)
+        port = random.randrange(2000, 9000)  # below those of local clusters
         socket.create_server(("127.0.0.1", port)).close()
         break
     except OSError: pass
