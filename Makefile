@@ -47,6 +47,8 @@ FOR ?= 30m
 # What the cluster of `make soak-size` holds: small files, and MiB of large ones.
 FILES ?= 5000000
 MEGABYTES ?= 10240
+# The machine of `make test-hosts`, a file of tests/hosts/systems.
+HOST ?= debian12
 # With RTT=1ms, `make bench` and `make bench-peers` add that round trip between nodes.
 DELAY := $(if $(RTT),$(GO) run ./tests/bench/delay $(RTT))
 TOOL := $(GO) tool -modfile=tests/tools/go.mod
@@ -66,6 +68,7 @@ LONG_PARTS := long-compute long-scripts long-survive soak-disk-life long-daemons
 # What a release needs, with the cheap steps first.
 RELEASE_STEPS := lint test demo test-all:SHARD=1/3 test-all:SHARD=2/3 test-all:SHARD=3/3
 RELEASE_STEPS += test-last-release test-package test-hosts
+RELEASE_STEPS += test-hosts:HOST=debian13 test-hosts:HOST=debian13-selinux test-hosts:HOST=debian13-arm64
 RELEASE_STEPS += fuzz:FOR=$(FOR) soak:FOR=$(FOR) soak-age:FOR=$(FOR) soak-overwrite:FOR=$(FOR)
 RELEASE_STEPS += long-alone $(LONG_PARTS) long-race
 LONG_TEST := env DC_LONG=1 $(TEST) -tags long -timeout 120m
@@ -138,10 +141,12 @@ test-package: ## install the deb on two machines with systemd, in namespaces; li
 	$(MAKE) --no-print-directory package ARCHS=$$($(GO) env GOARCH)
 	tests/package/run $(VERSION)
 
-test-hosts: ## install the deb on Debian 12 in QEMU, and run tasks through faults: [RUN='disk crash'] (needs root)
-	@tests/tools/deps hosts
-	$(MAKE) --no-print-directory package ARCHS=amd64
-	tests/hosts/run dist/missingos_$(VERSION)_amd64.deb $(RUN)
+test-hosts: HOST_ARCH = $(if $(filter %-arm64,$(HOST)),arm64,amd64)
+test-hosts: ## the packages in QEMU: [HOST=debian12|debian13[-arm64|-selinux]] [RUN='disk crash'] (needs root)
+	@test -f 'tests/hosts/systems/$(HOST)' || { echo "there is no host $(HOST) in tests/hosts/systems" >&2; exit 2; }
+	@tests/tools/deps $(if $(filter arm64,$(HOST_ARCH)),hosts-arm64,hosts)
+	$(MAKE) --no-print-directory package ARCHS=$(HOST_ARCH)
+	HOST=$(HOST) tests/hosts/run dist/missingos_$(VERSION)_$(HOST_ARCH).deb $(RUN)
 
 up: deps-mount build ## start a three-node cluster on this machine, mounted at /dc
 	bin/dcctl local up --nodes $(NODES) --dir $(DIR) --mount $(MOUNT)

@@ -1,4 +1,4 @@
-# docker: true under crun.
+# docker: true under the host's runtime.
 docker="image: $IMAGE, docker: true"
 same "$(run first "$docker" 'echo $$ $HOME $PWD')" '1 /root /'
 same "$(run init "$docker, init: true" 'echo $PPID')" 1
@@ -21,8 +21,8 @@ look='echo $(hostname) $(ulimit -n) $(tr "\0" " " </proc/1/cmdline)'
 same "$(inside entered "$look")" 'queue 3000 sleep 9999'
 says /dev/pts/ dcctl job exec -t entered 0 tty
 
-# The reason of a failed start has crun's own words.
+# The reason of a failed start has the runtime's own words.
 echo "{name: broken, $docker, command: [/etc/passwd]}" >/dev/shm/spec
 submit
 says ^failed cat /dc/jobs/broken/wait
-says '^reason .*crun.*([Pp]ermission denied|not permitted)' cat /dc/jobs/broken/tasks/0/status
+says "^reason .*$runtime.*([Pp]ermission denied|not permitted)" cat /dc/jobs/broken/tasks/0/status

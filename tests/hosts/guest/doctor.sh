@@ -1,6 +1,5 @@
-# The doctor names what Linux 6.1 lacks, and a module that is missing.
-lacks() { same "$(findings features | sed 's/warning the kernel lacks //; s/, so .*//' | paste -sd,)" "$1"; }
-lacks 'shared mappings of uncached FUSE files,pidfs,Landlock for sockets'
+# The doctor names what the kernel lacks, and a module that is missing.
+same "$(findings features | sed 's/warning the kernel lacks //; s/, so .*//' | paste -sd,)" "$lacks"
 says '^ok' findings cgroups
 
 trap "rm /etc/modprobe.d/test.conf; sysctl user.max_user_namespaces=$(sysctl -n user.max_user_namespaces)" EXIT

@@ -1,4 +1,4 @@
-# An image runs under crun, as root and as one of its users, and serves a port from a private network.
+# An image runs as root and as one of its users, and serves a port from a private network.
 same "$(run root "image: $IMAGE" "id -un; test ! -e /etc/debian_version; echo kept >$WORK/file")" root
 same "$(cat $WORK/file)" kept
 same "$(run user "image: $IMAGE, user: app" 'id -un')" app

@@ -1,4 +1,4 @@
-# SQLite in WAL mode maps a file with MAP_SHARED, which this kernel allows only through its page cache.
+# SQLite in WAL mode maps a file with MAP_SHARED, which Linux before 6.6 allows only through its page cache.
 # Two processes write at once.
 script='cd /v; sqlite3 db "pragma journal_mode=wal; create table t(n)"
 for writer in 1 2; do seq -f "insert into t values(%g);" 20 | sqlite3 -cmd ".timeout 100000" db & done; wait

@@ -18,7 +18,7 @@ with second 'setsid -f sleep 9999 </dev/null &>/dev/null'
 eventually says '^mine$' get
 same "$(ss -Htln 'sport = 8000')" ''
 says 'connection refused' with key -W localhost:22
-says '^SSH-2.0-OpenSSH_9' with key -R 2200:127.0.0.1:22 'head -n 1 </dev/tcp/127.0.0.1/2200'
+says "^SSH-2.0-OpenSSH_$openssh" with key -R 2200:127.0.0.1:22 'head -n 1 </dev/tcp/127.0.0.1/2200'
 says ED25519 ssh-agent sh -c 'ssh-add -q key && ssh -F config -i key -A cluster ssh-add -l'
 says 'ran out of memory' with key 'dd if=/dev/zero of=/dev/null count=1 bs=400M'
 
