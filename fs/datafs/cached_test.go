@@ -37,7 +37,7 @@ func newCachingNode(t *testing.T) *cachingNode {
 	needCachedHandles(t)
 	c := datatest.New(t, 3, datatest.LongLeases())
 	n := &cachingNode{countedNode: mountCounted(t, c.Client(1)), other: mount(t, c, 2)}
-	n.task, n.holder = n.guest(t, &synth.Guest{}).data, n.guest(t, &synth.Guest{Fence: work.TaskFence(1, 0, 5)}).data
+	n.task, n.holder = n.pagingTask(t, &synth.Guest{}), n.pagingTask(t, &synth.Guest{Fence: work.TaskFence(1, 0, 5)})
 	return n
 }
 

@@ -143,6 +143,16 @@ func (n *countedNode) guest(t *testing.T, g *synth.Guest) *taskMount {
 	return m
 }
 
+// pagingTask gives the data directory of a task whose dropper is running. That thread begins by closing its copies of
+// this process's descriptors, and unlike a daemon's those include the writers'. Such a close waits for a change under
+// way, which may be waiting for the thread's first drop.
+func (n *countedNode) pagingTask(t *testing.T, g *synth.Guest) string {
+	t.Helper()
+	m := n.guest(t, g)
+	m.files.StartDropper()
+	return m.data
+}
+
 // refusePolls has the kernel send the first POLL of a task's connection, which is refused, so that it sends no other.
 // Package os polls in a call that a garbage collection waits for, and that would stop the goroutine that answers it.
 func refusePolls(t *testing.T, root string) {

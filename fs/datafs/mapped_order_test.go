@@ -96,7 +96,7 @@ func TestOpensAndLocksWaitForTheSlowWriteBackOfAnotherConnection(t *testing.T) {
 	needCachedHandles(t)
 	service := &lateBuffer{Data: datatest.New(t, 1, datatest.LongLeases()).Client(1)}
 	n := mountCounted(t, service)
-	task := n.guest(t, &synth.Guest{}).data
+	task := n.pagingTask(t, &synth.Guest{})
 	write(t, n.data+"/f", "..")
 	store := child(t, storePath+"="+n.data+"/f")
 	wantRead := func(fd int, after, want string) {

@@ -98,10 +98,7 @@ func (f *FS) dropPagesOf(ctx context.Context, ino file.Ino, wake ...int) error {
 		return dropError(ino, errors.New("the daemon cannot reach the task's mount"))
 	}
 	p := &f.pages
-	p.start.Do(func() { // few tasks ever need it
-		p.life, p.stop = context.WithCancel(f.life)
-		f.startThread(p.life, &p.Thread)
-	})
+	f.startDropper() // few tasks ever need it
 	if p.life == nil {
 		return dropError(ino, errors.New("the connection is no longer served"))
 	}
@@ -118,6 +115,14 @@ func (f *FS) dropPagesOf(ctx context.Context, ino file.Ino, wake ...int) error {
 		f.task.Load().DroppedPages(ino)
 	}
 	return dropError(ino, err)
+}
+
+func (f *FS) startDropper() {
+	p := &f.pages
+	p.start.Do(func() {
+		p.life, p.stop = context.WithCancel(f.life)
+		f.startThread(p.life, &p.Thread)
+	})
 }
 
 // close ends the dropper of a task's connection.

@@ -47,7 +47,7 @@ func newQuietNode(t *testing.T, options ...func(*datafs.Config)) *quietNode {
 	}
 	c := datatest.New(t, 3, datatest.LongLeases(), datatest.Through(count))
 	n.countedNode, n.other = mountCounted(t, c.Client(1), options...), mount(t, c, 2)
-	n.task = n.guest(t, &synth.Guest{}).data
+	n.task = n.pagingTask(t, &synth.Guest{})
 	write(t, n.other+"/scanned", "")
 	return n
 }
@@ -229,6 +229,19 @@ func TestQuietSmallFilesShowEachChangeAtOnce(t *testing.T) {
 	}
 	for _, run := range cases {
 		run()
+	}
+}
+
+// TestQuietSmallFilesShowEachChangeAtOnce begins with this case only in some runs.
+func TestTheFirstDropOfATaskComesBeforeAnotherNodesChangeReturns(t *testing.T) {
+	n := newQuietNode(t, quietPages)
+	write(t, n.other+"/f", pattern(quietBytes))
+	fd := openQuiet(t, n.task, "/f")
+	defer unix.Close(fd)
+	writer := open(t, n.other+"/f", unix.O_WRONLY, 0)
+	check(t, errors.Join(pwrite(writer, "changed", 3), unix.Fsync(writer)))
+	if got, want := sendAll(fd), readAll(fd); got != want {
+		t.Errorf("sendfile gives %s, want %s", got, want)
 	}
 }
 
