@@ -186,7 +186,7 @@ func pollUntil(ctx context.Context, within time.Duration, done func() bool) bool
 // claimPages is called before the kernel is given pages of the file. If the claim cannot be had now, reclaim gets it.
 func (n *inode) claimPages(ctx context.Context, by *request.Opener) {
 	n.pagedBy.Store(by)
-	if !n.beginPaging() {
+	if !n.beginPaging() && !n.hasLostQuietPages() {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, dropWithin) // a page fault that needs no leader must not fail for lack of one
@@ -219,8 +219,18 @@ func (n *inode) staysUnclaimed() bool {
 		return n.unclaimed.Add(1) == 2
 	}
 	n.unclaimed.Store(0)
-	n.cutOff.Store(false)
+	if n.cutOff.Load() {
+		n.fs.async.Go(n.endCutOff)
+	}
 	return false
+}
+
+// endCutOff follows the return of the claim. That covers only later changes, so the earlier ones must be known before
+// pages are filled from memory again. If this fails, the next look repeats it.
+func (n *inode) endCutOff(ctx context.Context) {
+	if n.askSize(ctx) && !n.lacksCacheClaim() {
+		n.cutOff.Store(false)
+	}
 }
 
 // InUse implements file.ClaimHolder.

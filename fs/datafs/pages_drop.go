@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// dropWithin is how long a change waits for a kernel to drop its pages.
+	// dropWithin is how long a change waits for a kernel to drop its pages, if that drop may be waiting for the change.
 	dropWithin = time.Second
 	// heldPageWait takes its place for a write that may itself hold one of those pages.
 	heldPageWait = 2 * time.Millisecond
@@ -74,7 +74,7 @@ func (n *inode) followChange(ctx context.Context) {
 			stopWaiting()
 		}
 	}).Stop()
-	n.awaitEach(ctx, nil, n.pages.Conns(), func(ctx context.Context, p *connPages) error {
+	follow := func(ctx context.Context, p *connPages) error {
 		if later {
 			defer n.pages.FollowRemote()()
 		}
@@ -85,7 +85,10 @@ func (n *inode) followChange(ctx context.Context) {
 			n.pages.Share()
 		}
 		return n.catchUp(ctx, p)
-	})
+	}
+	// Without a writer no write holds a page. Then only the leader limits the wait, to the length of a lease.
+	safe := func(waited time.Duration) bool { return waited < dropWithin || !n.pages.HasWriters() }
+	n.awaitEachWhile(ctx, nil, n.pages.Conns(), follow, safe)
 }
 
 // awaitEach calls drop for each connection at once, and tells whether all have succeeded. It waits only as long as that
@@ -93,6 +96,14 @@ func (n *inode) followChange(ctx context.Context) {
 // the caller: through another node that has the claim, or because the caller is a write of by that holds a page too.
 func (n *inode) awaitEach(
 	ctx context.Context, by *connPages, conns []*connPages, drop func(context.Context, *connPages) error,
+) (succeeded bool) {
+	return n.awaitEachWhile(ctx, by, conns, drop, func(waited time.Duration) bool { return waited < dropWithin })
+}
+
+// awaitEachWhile is awaitEach with another limit than dropWithin.
+func (n *inode) awaitEachWhile(
+	ctx context.Context, by *connPages, conns []*connPages, drop func(context.Context, *connPages) error,
+	safe func(waited time.Duration) bool,
 ) (succeeded bool) {
 	if len(conns) == 0 {
 		return true
@@ -104,7 +115,7 @@ func (n *inode) awaitEach(
 	look, began := time.NewTicker(claimLook), time.Now()
 	defer look.Stop()
 	await := func(p *connPages, outcome <-chan error) bool {
-		for n.claiming.Load() == 0 && time.Since(began) < dropWithin && ctx.Err() == nil {
+		for n.claiming.Load() == 0 && safe(time.Since(began)) && ctx.Err() == nil {
 			select {
 			case err := <-outcome:
 				return err == nil

@@ -2,15 +2,18 @@ package datafs
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/datafs/internal/kernelcache"
 	"missingos/fs/datafs/internal/pagecache"
 	"missingos/fs/datafs/internal/request"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 )
 
 // A quiet handle is a cached handle of a small file, whose open asks for no claim (docs/design/mount.md#pages). The
@@ -19,13 +22,19 @@ import (
 //	the lease is revoked          sizeKeeper.Revoked claims before it acknowledges, so the change recalls that claim
 //	this node changes the file    sizeKeeper.Changing claims first, since the lease may end without a revocation
 //	the lease stream ends         sizeKeeper.RevokedAll has Reclaim claim, before a new leader lets changes go on
+//	another stream replaces it    claimHolder.ClaimLeased claims first, since the same leader does not wait for Reclaim
 //	the file is open at a look    tendPages has keepClaims claim, which covers a lease that has expired
 //
 // From then on it is a cached handle like any other, as it is for the next daemon. A lease that was evicted from this
 // node's memory is still revoked.
 
-// maxQuietHandles bounds those of one connection, since each that stays open costs a claim at every change of leader.
-const maxQuietHandles = 256
+const (
+	// maxQuietHandles bounds those of one connection, since each that stays open costs claims at every change of leader.
+	maxQuietHandles = 256
+	// pausedAfter is how long a revocation waits for a claim or a drop. It is the length of a lease, after which the
+	// change would go on if the daemon were paused.
+	pausedAfter = 2 * time.Second
+)
 
 // quietReaders is a connection's part in that.
 type quietReaders struct {
@@ -107,16 +116,55 @@ func (n *inode) endQuiet() bool {
 	return true
 }
 
-// claimQuiet is for a revocation. If the claim does not come in time, the change will not wait for the pages, so they
-// go now.
+// claimQuiet is for a revocation. It returns when the change will recall a claim, or the pages are gone.
+//
+// Either may have to wait for the acknowledgement: the claim if the file is being delegated or moved, and the drop if
+// it meets a read that asks the leader. So the claim is still awaited during the drop.
 func (n *inode) claimQuiet() {
-	if !n.claimSoon() {
-		ctx, cancel := context.WithTimeout(n.fs.life, claimWithin)
-		defer cancel()
-		n.cutOff.Store(true)
-		n.awaitEach(ctx, nil, n.pages.WithPages(), n.dropPages)
+	defer n.fs.async.Go(n.followChange) // not every revocation is followed by a recall
+	ctx, done := context.WithTimeout(n.fs.life, pausedAfter)
+	defer done()
+	var dropping sync.WaitGroup
+	defer dropping.Wait()
+	dropping.Go(func() {
+		if retry.Sleep(ctx, claimWithin) && n.dropUnclaimed(ctx) {
+			done()
+		}
+	})
+	if n.claimCache(ctx) {
+		done()
 	}
-	n.fs.async.Go(n.followChange) // not every revocation is followed by a recall
+}
+
+// dropUnclaimed tells whether the old pages are gone. New ones then come from the leader.
+func (n *inode) dropUnclaimed(ctx context.Context) bool {
+	n.cutOff.Store(true)
+	gone := true
+	for _, p := range n.pages.Conns() {
+		select {
+		case err := <-n.inBackground(p, n.dropPages):
+			gone = gone && err == nil
+		case <-ctx.Done():
+			return false
+		}
+	}
+	return gone
+}
+
+// hasLostQuietPages tells that neither a claim nor a lease may cover the next pages.
+func (n *inode) hasLostQuietPages() bool { return n.quiet.Load() && n.cutOff.Load() }
+
+// ClaimLeased is called before a lease stream is replaced, with what claims a file for the old one.
+func (c claimHolder) ClaimLeased(ctx context.Context, claim func(context.Context, file.Ino)) {
+	var claiming errgroup.Group
+	claiming.SetLimit(reclaimWorkers)
+	for _, n := range c.fs.openInodes() {
+		if n.endQuiet() {
+			ctx, _ := n.asUser(ctx)
+			claiming.Go(func() error { claim(ctx, n.ino); return nil })
+		}
+	}
+	_ = claiming.Wait()
 }
 
 // Changing implements file.Keeper.

@@ -53,6 +53,10 @@ func (n *inode) lacksCacheClaim() bool {
 func (n *inode) claimSoon() bool {
 	ctx, cancel := context.WithTimeout(n.fs.life, claimWithin)
 	defer cancel()
+	return n.claimCache(ctx)
+}
+
+func (n *inode) claimCache(ctx context.Context) bool {
 	ctx, _ = n.asUser(ctx)
 	return n.fs.claims.Claim(ctx, n.ino, file.ClaimCache, true) == nil
 }

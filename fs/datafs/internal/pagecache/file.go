@@ -107,6 +107,13 @@ func (f *File[K]) Conns() []*Conn[K] {
 	return f.conns
 }
 
+// HasWriters tells whether any connection has the file open for writing.
+func (f *File[K]) HasWriters() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.ContainsFunc(f.conns, func(c *Conn[K]) bool { return c.writers > 0 })
+}
+
 // where gives the connections that are selected, which is called under the lock.
 func (f *File[K]) where(selected func(*Conn[K]) bool) (conns []*Conn[K]) {
 	f.mu.Lock()

@@ -101,6 +101,9 @@ func (w *world) startDaemon(node dc.NodeID, left *handover.State, saved [2]json.
 		Service: d.service, Node: node, Path: filepath.Join(w.dir, own.name, "data"), Door: door, Inherited: left,
 		QuietPages: w.plan.quiet,
 	}
+	if w.plan.quiet {
+		config.Service = stallingService{d.service, w}
+	}
 	var err error
 	if d.table = io.NopCloser(nil); w.plan.long {
 		config.Auth = &w.policy

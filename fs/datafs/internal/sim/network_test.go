@@ -59,6 +59,23 @@ type link struct {
 	mu    sync.Mutex
 	fault faultKind
 	until time.Time
+	slow  map[string]time.Duration // by method; this is no fault, so the model excuses nothing for it
+}
+
+// delay has all calls of a method take longer on their way to the leader.
+func (l *link) delay(method string, by time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.slow == nil {
+		l.slow = map[string]time.Duration{}
+	}
+	l.slow[method] = by
+}
+
+func (l *link) delayOf(method string) time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.slow[method]
 }
 
 func (l *link) state() (_ faultKind, left time.Duration) {
@@ -116,6 +133,9 @@ func (l line) Invoke(ctx context.Context, method string, args, reply any, opts .
 	l.delays.sleep(time.Millisecond)
 	defer l.delays.sleep(time.Millisecond + l.plan.latency)
 	name := path.Base(method)
+	if by := l.links[l.from].delayOf(name); by > 0 && !retry.Sleep(ctx, by) {
+		return errNoAnswer
+	}
 	changes := slices.Contains([]string{"Commit", "Append", "SetAttr", "Lock"}, name)
 	deliver := func(ctx context.Context, args, reply any) error {
 		err := l.ClientConnInterface.Invoke(ctx, method, args, reply, opts...)

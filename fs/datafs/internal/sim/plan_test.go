@@ -55,6 +55,7 @@ type plan struct {
 	long      bool          // the kernels may get long entries
 	attempts  bool          // tasks have them, so the daemon can end a task
 	latency   time.Duration // that each call between nodes may take in addition
+	lease     time.Duration // if not 0, how long leases last
 }
 
 // A role is what one process does.

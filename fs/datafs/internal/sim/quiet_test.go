@@ -110,10 +110,14 @@ func (p *process) scan() {
 
 // playQuiet runs a scene in which a process of node 3 has just read the file through a quiet handle.
 func playQuiet(t *testing.T, script func(s *scene, reader *process)) {
+	playQuietWithLease(t, 0, script)
+}
+
+func playQuietWithLease(t *testing.T, lease time.Duration, script func(s *scene, reader *process)) {
 	needRoot(t)
 	for name, task := range map[string]bool{"host": false, "task": true} {
 		t.Run(name, func(t *testing.T) {
-			playWith(t, 3, plan{cells: cellsPerPage + 1, quiet: true}, func(s *scene) {
+			playWith(t, 3, plan{cells: cellsPerPage + 1, quiet: true, lease: lease}, func(s *scene) {
 				reader := s.newProcess(3, task)
 				s.opened = append(s.opened, reader)
 				for range 3 { // the second fills the pages

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -41,6 +42,7 @@ type world struct {
 	scanned     file.Ino            // an empty file, if the plan has quiet handles
 	processes   int
 	policy      simplePolicy // if the plan has long entries
+	openStall   atomic.Int64 // see stallingService
 
 	firstFault chan struct{} // closed by noteFault
 	noteFault  func()
@@ -64,6 +66,9 @@ func newWorld(t *testing.T, p plan, d *dice) *world {
 		return line{cc, w, from}
 	}
 	leases := datatest.LongLeases()
+	if p.lease != 0 {
+		leases = datatest.Leases(p.lease)
+	}
 	if p.long {
 		host.Link, leases = newNotifier, datatest.Leases(longLease)
 	}

@@ -116,6 +116,7 @@ func (k *Files) connection(ctx context.Context, cc grpc.ClientConnInterface, h *
 	}()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	k.claimLeased(ctx)
 	hello := &dcpb.DataLeasesRequest{Header: h, Session: k.cfg.Session, Replaces: k.last}
 	stream, err := openLeaseStream(ctx, cancel, dcpb.NewDataClient(cc).Leases, hello, k.Cache)
 	if err != nil {

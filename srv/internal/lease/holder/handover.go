@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
 )
 
@@ -27,6 +28,36 @@ func (k *Files) noteBreak() {
 
 // awaited tells whether changes on other nodes may be waiting for the leases of the last connection.
 func (k *Files) awaited() bool { return time.Since(k.broke) < leaseAwaited }
+
+// A leaseClaimer is a file.ClaimHolder for which the leases of some files stand for file.ClaimCache.
+type leaseClaimer interface {
+	// ClaimLeased calls claim for each of those, and waits for the calls.
+	ClaimLeased(ctx context.Context, claim func(context.Context, file.Ino))
+}
+
+// claimLeased comes before the last connection is replaced. That ends its leases at once and without revocations, but
+// the next one inherits its claims. So the claims that leases have stood for are asked for in the name of the last one.
+// A new leader grants none, and waits for reclaim instead.
+func (k *Files) claimLeased(ctx context.Context) {
+	holder, ok := k.cfg.Mount.ClaimHolder().(leaseClaimer)
+	if !ok || !k.awaited() {
+		return
+	}
+	ctx, cancel := context.WithDeadline(ctx, k.broke.Add(leaseAwaited))
+	defer cancel()
+	holder.ClaimLeased(ctx, func(ctx context.Context, ino file.Ino) {
+		if k.cfg.Apart(ino) {
+			return
+		}
+		// This fails if the leases have expired meanwhile, or the file has left the group. Claims end then too.
+		_ = k.cfg.Query(ctx, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
+			h.Hold = &dcpb.Hold{Connection: k.last}
+			_, err := dcpb.NewDataClient(cc).Claim(ctx,
+				&dcpb.DataClaimRequest{Header: h, Ino: uint64(ino), Modes: uint32(file.ClaimCache), Reclaim: true})
+			return err
+		})
+	})
+}
 
 // reclaim gets back the claims of the last connection, and tells the leader that it need not wait for this node.
 func (c *leaseConnection) reclaim(ctx context.Context) {
