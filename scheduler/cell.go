@@ -318,6 +318,8 @@ func (c *Cell) setJob(is *work.Job, news *News) {
 	}
 }
 
+var notHostOnly = jobspec.Constraint{Label: jobspec.HostOnlyLabel, Op: "!=", Value: "true"}
+
 func newVersion(j *Job, record *work.Version) *Version {
 	s, err := jobspec.ParseKept(record.Spec, record.Sbatch)
 	if err != nil {
@@ -328,6 +330,9 @@ func newVersion(j *Job, record *work.Version) *Version {
 	sandbox := jobspec.Constraint{Label: jobspec.SandboxLabel, Op: "==", Value: "true"}
 	if record.Delegation.GetContained() && !slices.Contains(v.requires, sandbox) {
 		v.requires = append(v.requires, sandbox)
+	}
+	if !s.Host {
+		v.requires = append(v.requires, notHostOnly)
 	}
 	if s.ChangesUser(j.Owner, record.ByRoot) { // a worker may speak only for the owner of a job
 		v.requires = append(v.requires, jobspec.Constraint{Label: "role", Op: "!=", Value: "worker"})

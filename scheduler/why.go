@@ -108,18 +108,24 @@ func (r *round) lack(a *ask) string {
 	present := r.presentNodes()
 	say(present-left.count(), "down or draining")
 	for _, x := range a.requires {
-		before := left.count()
+		before, failing := left.count(), slices.Clone(left)
 		left.and(r.matching(x))
 		if x == (jobspec.Constraint{Label: jobspec.DisksLabel, Op: "==", Value: "true"}) {
 			say(before-left.count(), "that cannot have disks (no root, loop device or mkfs.ext4; see `dcctl doctor`)")
 			continue
 		}
 		if x == (jobspec.Constraint{Label: jobspec.NestedLabel, Op: "==", Value: "true"}) {
-			say(before-left.count(), "that do not run with `dcd run --nested-containers`")
+			failing.and(r.matching(jobspec.Constraint{Label: x.Label, Op: "==", Value: "false"}))
+			say(before-left.count()-failing.count(), "that do not run with `dcd run --nested-containers`")
+			say(failing.count(), "whose nested containers do not work (see `dcctl doctor`)")
+			continue
+		}
+		if x == notHostOnly {
+			say(before-left.count(), "whose sandboxes do not work (see `dcctl doctor`)")
 			continue
 		}
 		if x == (jobspec.Constraint{Label: jobspec.BuildahLabel, Op: "==", Value: "true"}) {
-			say(before-left.count(), "that lack dc-build or runc (see `dcctl doctor`)")
+			say(before-left.count(), "that lack dc-build or runc, or whose builds do not work (see `dcctl doctor`)")
 			continue
 		}
 		if name, ok := strings.CutPrefix(x.Label, jobspec.DeviceLabel("")); ok && x.Value == "" {

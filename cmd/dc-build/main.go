@@ -39,6 +39,11 @@ func main() {
 		fmt.Println("dc-build", version)
 	case len(os.Args) == 2 && (os.Args[1] == "--help" || os.Args[1] == "-h"):
 		fmt.Println(usage)
+	case len(os.Args) == 2 && os.Args[1] == buildjob.TrialFlag:
+		if err := try(); err != nil {
+			fmt.Println(err)
+			os.Exit(1)
+		}
 	case len(os.Args) > 1 || os.Getpid() != 1:
 		fmt.Fprintln(os.Stderr, usage)
 		os.Exit(2)
@@ -57,10 +62,15 @@ func run() (*buildjob.Result, error) {
 	if err := json.NewDecoder(os.Stdin).Decode(&job); err != nil {
 		return nil, err
 	}
+	return runJob(&job, os.Stdin)
+}
+
+// runJob stops the build when input ends.
+func runJob(job *buildjob.Job, input io.Reader) (*buildjob.Result, error) {
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
 	go func() { // it ends with the process
-		_, _ = io.Copy(io.Discard, os.Stdin)
+		_, _ = io.Copy(io.Discard, input)
 		stop()
 	}()
 	logrus.SetOutput(io.Discard) // BuildKit's log is that of a daemon, and repeats the errors that it returns
@@ -81,8 +91,8 @@ func run() (*buildjob.Result, error) {
 	if err != nil {
 		return nil, fmt.Errorf("start BuildKit: %w", err)
 	}
-	built, err := e.build(ctx, &job)
-	if err := closeCache(e, &job); err != nil {
+	built, err := e.build(ctx, job)
+	if err := closeCache(e, job); err != nil {
 		fmt.Fprintln(os.Stderr, "dcctl: warning: the next build will empty the cache:", err)
 	}
 	return built, err

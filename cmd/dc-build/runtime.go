@@ -64,6 +64,7 @@ func adaptBundle(dir string) error {
 	// BuildKit leaves it out in rootless mode, but programs read the processors and their limits there.
 	spec.Mounts = slices.Insert(spec.Mounts, 0,
 		specs.Mount{Destination: "/sys", Type: "bind", Source: "/sys", Options: []string{"rbind"}})
+	spec.Mounts = append(spec.Mounts, trialMounts()...)
 	text, _ = json.Marshal(spec) // it was JSON
 	return os.WriteFile(file, text, 0o600)
 }

@@ -2,9 +2,13 @@ package main
 
 import (
 	"cmp"
+	"fmt"
 	"math"
+	"path/filepath"
 	"strconv"
+	"strings"
 
+	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc/units"
 	"missingos/srv/tree/builtin"
 )
@@ -20,6 +24,8 @@ func treeFlags(f *flags) *builtin.Settings {
 	f.StringVar(&s.DNS, "dns", "", "host:port at which to answer DNS for NAME.svc.dc and NODE.node.dc")
 	f.BoolVar(&s.NestedContainers, "nested-containers", false,
 		"let tasks make user namespaces, as Apptainer does; it exposes more of the kernel")
+	f.Func("follow-mounts", "the host's later mounts below DIR[,DIR...] reach running tasks; may be repeated",
+		func(list string) error { return addFollowed(s, list) })
 	f.BoolFunc("long-entries", "let the kernel keep unchanged files of /dc/data for minutes", func(text string) error {
 		on, err := strconv.ParseBool(text)
 		s.NoLongEntries = !on
@@ -32,4 +38,17 @@ func treeFlags(f *flags) *builtin.Settings {
 		return err
 	})
 	return s
+}
+
+func addFollowed(s *builtin.Settings, list string) error {
+	for dir := range strings.FieldsFuncSeq(list, func(r rune) bool { return r == ',' }) {
+		if dir = filepath.Clean(strings.TrimSpace(dir)); !filepath.IsAbs(dir) {
+			return fmt.Errorf("%q is not an absolute path", dir)
+		}
+		if !shim.CanFollow(dir) {
+			return fmt.Errorf("tasks have mounts of their own at %s, and get no later one of the host there", dir)
+		}
+		s.FollowMounts = strings.TrimPrefix(s.FollowMounts+","+dir, ",")
+	}
+	return nil
 }

@@ -42,6 +42,7 @@ flags of run:
                          (default /etc/cdi and /var/run/cdi)
   --default-device NAME  a device, such as an RDMA adapter, for all tasks with GPUs and all jobs of sbatch
   --nested-containers    let tasks make user namespaces, as Apptainer does; it exposes more of the kernel
+  --follow-mounts DIR    let the host's later mounts below DIR, such as automounts, reach tasks; may be repeated
   --poll=false           report every file as ready to poll(2), which makes Go programs open files faster
   --long-entries=false   have the kernel ask again for unchanged files of /dc/data after 100 ms, not minutes
   --metrics HOST:PORT    serve Prometheus metrics at this address

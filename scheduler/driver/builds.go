@@ -1,6 +1,7 @@
 package driver
 
 import (
+	"cmp"
 	"errors"
 	"maps"
 	"os/exec"
@@ -16,8 +17,20 @@ func (d *Driver) WhyNoBuilds() string {
 	if !d.nests() {
 		return ""
 	}
-	if _, err := d.findBuilder(); err != nil {
+	return cmp.Or(d.lackForBuilds(), d.failure(builds, "install another version of runc and the module overlay, "+
+		"and read dmesg"))
+}
+
+// lackForBuilds is WhyNoBuilds without the trial of a build.
+func (d *Driver) lackForBuilds() string {
+	_, err := d.findBuilder()
+	switch {
+	case err != nil:
 		return err.Error()
+	case d.WhyNoDisks() != "":
+		return "the node cannot have disks; repair that first"
+	case d.lastFault(nesting) != "":
+		return "nested containers do not work; repair those first"
 	}
 	return ""
 }

@@ -16,7 +16,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"syscall"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -67,6 +66,8 @@ type Config struct {
 	DefaultDevices []string
 	// NestedContainers lets tasks without an image make user namespaces.
 	NestedContainers bool
+	// FollowMounts are the directories below which sandboxes get the host's later mounts, as absolute paths.
+	FollowMounts []string
 	// ReserveBytes of Dir's filesystem are left free by images. The default is dc.ImageReserve.
 	ReserveBytes int64
 	// ReleaseSpace has the node's caches, [Driver.ImageCache] among them, give way until enough is true. Optional.
@@ -93,10 +94,13 @@ type Driver struct {
 	runtime []string // nil: no images
 	images  *image.Store
 	devices *devices.Inventory
-	closing chan struct{}
+	closing <-chan struct{}
+	life    context.Context // it ends with closing
+	end     context.CancelFunc
 	follows sync.WaitGroup
 
-	appArmorProfile string // of images; "" for none
+	appArmorProfile     string      // of images; "" for none
+	needsNestingProfile atomic.Bool // see tryNesting
 
 	ownV1       map[string]string // the daemon's cgroups, by controller
 	extensions  []Extension
@@ -108,10 +112,11 @@ type Driver struct {
 
 	shimMountsVolumes atomic.Bool
 	shimGivesDevices  atomic.Bool
+	shimMakesTrials   atomic.Bool
 	mapsRanges        atomic.Bool // the kernel and the shim can
 	ranges            idRanges
 	disks             volumeDisks
-	trial             runtimeTrial
+	trials            trials
 	accounts          accountFiles
 
 	mu     sync.Mutex
@@ -148,8 +153,10 @@ func New(cfg Config) (_ *Driver, err error) {
 	name := hex.EncodeToString(sum[:6])
 	d := &Driver{
 		cfg: cfg, boot: strings.TrimSpace(string(boot)), group: nodeGroup(name, cfg.Cgroup),
-		images: image.NewStore(filepath.Join(cfg.Dir, imagesDir)), closing: make(chan struct{}), live: map[string]*Process{},
+		images: image.NewStore(filepath.Join(cfg.Dir, imagesDir)), live: map[string]*Process{},
 	}
+	d.life, d.end = context.WithCancel(context.Background())
+	d.closing = d.life.Done()
 	d.accounts.renewed, d.accounts.written = make(chan struct{}, 1), map[string]writtenAccounts{}
 	d.devices = devices.NewInventory(cfg.CDIDirs, cfg.Log)
 	d.accounts.asked = map[uint32]uint64{}
@@ -167,9 +174,6 @@ func New(cfg Config) (_ *Driver, err error) {
 	}
 	if d.runtime != nil {
 		d.setUpAppArmor()
-	}
-	if cfg.Cgroup == "" {
-		d.trial.due = time.Now().Add(trialDelay)
 	}
 	cfg.Log.Info("tasks can run", "sandbox", d.sandbox, "images", d.runtime != nil, "cgroups", len(d.group.dirs()) > 0,
 		"limits", len(d.MissingControllers()) == 0)
@@ -203,17 +207,22 @@ func (d *Driver) findRuntime() []string {
 // Boot names this boot of the machine.
 func (d *Driver) Boot() string { return d.boot }
 
-// Labels say what it can run.
+// Labels say what it can run; see also [Driver.Tried]. It begins the trials that are due, and does not block.
 func (d *Driver) Labels() map[string]string {
-	images := d.runtime != nil && d.runtimeFault() == ""
+	d.beginTrials(false)
+	sandbox := d.sandbox && d.lastFault(sandboxes) == ""
 	labels := map[string]string{
-		jobspec.SandboxLabel: strconv.FormatBool(d.sandbox), jobspec.ImagesLabel: strconv.FormatBool(images),
-		jobspec.DisksLabel: strconv.FormatBool(d.WhyNoDisks() == ""),
+		jobspec.SandboxLabel: strconv.FormatBool(sandbox),
+		jobspec.ImagesLabel:  strconv.FormatBool(sandbox && d.runtime != nil && d.lastFault(images) == ""),
+		jobspec.DisksLabel:   strconv.FormatBool(d.WhyNoDisks() == ""),
 	}
 	labels[jobspec.LowestPortLabel] = strconv.Itoa(LowestPort())
 	maps.Copy(labels, d.devices.Catalog().Labels())
+	if d.sandbox && !sandbox {
+		labels[jobspec.HostOnlyLabel] = "true"
+	}
 	if d.nests() {
-		labels[jobspec.NestedLabel] = "true"
+		labels[jobspec.NestedLabel] = strconv.FormatBool(sandbox && d.lastFault(nesting) == "")
 		if d.WhyNoBuilds() == "" {
 			labels[jobspec.BuildahLabel] = "true"
 		}
@@ -223,8 +232,8 @@ func (d *Driver) Labels() map[string]string {
 
 // Close leaves tasks running for the next daemon, but for those that hold locks. Nothing is to be started beside or after it.
 func (d *Driver) Close() {
-	d.trial.close()
-	close(d.closing)
+	d.trials.close()
+	d.end()
 	for _, p := range d.processes() {
 		p.checkMemory()
 		p.detach()

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -21,7 +22,7 @@ import (
 
 // The test binary is also the shim.
 func TestMain(m *testing.M) {
-	if os.Args[0] == "dc-shim" {
+	if filepath.Base(os.Args[0]) == "dc-shim" {
 		syscall.Exit(shim.Main()) // os.Exit would sleep under the race detector
 	}
 	goleak.VerifyTestMain(m)

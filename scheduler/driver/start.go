@@ -155,6 +155,9 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 		return err
 	}
 	p.allowNesting()
+	if p.Sandbox && s.Image == "" {
+		p.FollowMounts = d.followed()
+	}
 	if p.Sandbox {
 		p.Resolver, p.CgroupView = d.resolver(t), p.Group.view(d.ownV1)
 		p.Hosts = d.hosts(t)
@@ -343,7 +346,7 @@ func (p *Process) spawn() (err error) {
 }
 
 // descriptors opens what a shim begins with: /dev/null, its listener, the connection and mount of its tree, its disk,
-// its secrets, and a link for each volume that is a disk. What it does not need is -1.
+// its secrets, a link for each volume that is a disk, and the host's mount namespace. What it does not need is -1.
 func (p *Process) descriptors() (fds []int, err error) {
 	open := func(needed bool, step func() (int, error)) {
 		fd := -1
@@ -364,6 +367,9 @@ func (p *Process) descriptors() (fds []int, err error) {
 	open(p.HasSecrets, p.secretsFile)
 	for _, l := range p.links {
 		open(true, func() (int, error) { return l.disk.Link(l.view) })
+	}
+	if len(p.FollowMounts) > 0 {
+		open(true, func() (int, error) { return unix.Open("/proc/self/ns/mnt", unix.O_RDONLY|unix.O_CLOEXEC, 0) })
 	}
 	return fds, err
 }

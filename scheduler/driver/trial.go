@@ -2,195 +2,263 @@ package driver
 
 import (
 	"context"
-	"errors"
-	"io/fs"
+	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
 
-	specs "github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
-	"missingos/scheduler/driver/shim"
-	"missingos/scheduler/jobspec"
-	"missingos/srv/dc/work"
+	"missingos/scheduler/driver/internal/mounter"
 )
 
-// The runtime gets no cgroup of its own, and for most images no pid namespace. runc has announced that it will refuse
-// that. A trial container finds out whether the installed runtime does, so that tasks go to other nodes.
+// A node offers only what it has tried (docs/design/packaging.md#trials). This file has when each ability is tried, and
+// what has been found. trial_task.go has the trials themselves.
 
 const (
-	trialDir     = "trial"
-	trialProgram = "/bin/true"
-	trialTimeout = time.Minute
-	// trialEvery is how often the runtime's file is checked for an update, and a failed trial is repeated.
+	// trialEvery is how often the programs are checked for an update, and a trial that has not passed is repeated.
 	trialEvery = time.Minute
-	// trialDelay holds outside a systemd unit, where many daemons live only for a test or a demonstration.
-	trialDelay = 10 * time.Minute
+	// firstTrialsWait is how long a node that starts delays its first offer for the trials. With running tasks it is
+	// less, since their lease is running out.
+	firstTrialsWait, firstTrialsWaitWithTasks = 3 * time.Second, time.Second
 )
 
-// A runtimeTrial is what the trials have found. The runtime counts as working until one fails.
-type runtimeTrial struct {
-	mu      sync.Mutex
-	due     time.Time
-	running chan struct{} // closed at its end; nil between trials
-	passed  unix.Timespec // the ctime of the runtime's file, if the last trial has passed
-	fault   string
-	closed  bool
+// An ability is what a trial is about. Its value is how the log and the doctor name that trial.
+type ability string
+
+const (
+	sandboxes ability = "sandbox"
+	images    ability = "container"
+	disks     ability = "disk"
+	nesting   ability = "nested container"
+	builds    ability = "build"
+)
+
+// A trial finds out whether the node has an ability.
+type trial struct {
+	of      ability
+	applies func() bool
+	// files are what the result depends on, beside the shim. A trial that has passed is repeated when one changes.
+	files func() []string
+	// run returns why the ability is missing. An error says nothing about that.
+	run func() (fault string, _ error)
 }
 
-// WhyNoImages tells why this node's sandboxes cannot have images, as "fault; advice", or is empty. It tries a runtime
-// that has not passed yet, and gives the earlier result if ctx ends first.
-func (d *Driver) WhyNoImages(ctx context.Context) string {
-	if d.runtime == nil {
-		return "there is no runtime; install runc, or crun if all cgroups are v2, and restart dcd"
+// allTrials lists each after those whose abilities it needs.
+func (d *Driver) allTrials() []trial {
+	works := func(a ability) bool { return d.sandbox && d.lastFault(a) == "" }
+	hasDisks := func() bool { return works(sandboxes) && d.lackForDisks() == "" }
+	nests := func() bool { return works(sandboxes) && d.nests() }
+	builder := func() []string {
+		programs, _ := d.findBuilder() // without them the trial does not apply
+		return slices.Sorted(maps.Values(programs))
 	}
-	d.trial.mu.Lock()
-	d.beginTrialLocked()
-	running := d.trial.running
-	d.trial.mu.Unlock()
-	if running != nil {
+	return []trial{
+		{sandboxes, func() bool { return d.sandbox }, func() []string { return nil }, d.trySandbox},
+		{images, func() bool { return works(sandboxes) && d.runtime != nil }, d.runtimeFiles, d.tryRuntime},
+		{disks, hasDisks, diskFiles, d.tryDisk},
+		{nesting, nests, func() []string { return nestingSysctls }, d.tryNesting},
+		{builds, func() bool { return d.nests() && d.lackForBuilds() == "" }, builder, d.tryBuild},
+	}
+}
+
+func (d *Driver) runtimeFiles() []string { return d.runtime[:1] }
+
+func diskFiles() []string {
+	mke2fs, _ := mounter.FindProgram("mke2fs") // without it the trial does not apply
+	return []string{mke2fs}
+}
+
+// trials is the state of a node's trials. They run in rounds, one at a time.
+type trials struct {
+	mu      sync.Mutex
+	began   time.Time // of the first round
+	due     time.Time
+	running chan struct{} // closed at the end of a round; nil between rounds
+	settled bool          // the first round has ended
+	closed  bool
+	results map[ability]trialResult
+}
+
+// A trialResult is the last one of an ability. A trial that ends with an error keeps the earlier fault.
+type trialResult struct {
+	passed string // the versions of its files, if it has passed
+	fault  string
+	err    error
+}
+
+// Tried tells whether the first trials have ended, so that [Driver.Labels] can be believed. Until then the node must
+// take no new task. It blocks for at most the node's first seconds.
+func (d *Driver) Tried() bool {
+	running := d.beginTrials(false)
+	t := &d.trials
+	t.mu.Lock()
+	began, settled := t.began, t.settled
+	t.mu.Unlock()
+	if settled || running == nil || time.Since(began) > trialTimeout { // one that hangs says nothing
+		return true
+	}
+	wait := firstTrialsWait
+	if len(d.processes()) > 0 {
+		wait = firstTrialsWaitWithTasks
+	}
+	select {
+	case <-running:
+		return true
+	case <-time.After(time.Until(began.Add(wait))):
+		return false
+	}
+}
+
+// awaitTrials repeats those that have not passed, and waits for them until ctx ends.
+func (d *Driver) awaitTrials(ctx context.Context) {
+	if running := d.beginTrials(true); running != nil {
 		select {
 		case <-running:
 		case <-ctx.Done():
 		}
 	}
-	if fault := d.runtimeFault(); fault != "" {
-		return "a trial container has failed: " + strings.ReplaceAll(fault, "; ", ", ") +
-			"; install another version of " + filepath.Base(d.runtime[0])
-	}
-	return ""
 }
 
-// runtimeFault is the last trial's result. It begins the next if that is due, and does not block.
-func (d *Driver) runtimeFault() string {
-	d.trial.mu.Lock()
-	defer d.trial.mu.Unlock()
-	if time.Now().After(d.trial.due) {
-		d.beginTrialLocked()
+// beginTrials begins a round if one is due or wanted now. It returns the one that is running, or nil.
+func (d *Driver) beginTrials(now bool) <-chan struct{} {
+	t := &d.trials
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.closed || t.running != nil || !now && time.Now().Before(t.due) {
+		return t.running
 	}
-	return d.trial.fault
-}
-
-func (d *Driver) beginTrialLocked() {
-	t := &d.trial
-	t.due = time.Now().Add(trialEvery)
-	var file unix.Stat_t
-	if t.closed || t.running != nil || unix.Stat(d.runtime[0], &file) == nil && file.Ctim == t.passed {
-		return
+	if t.began.IsZero() {
+		t.began, t.results = time.Now(), map[ability]trialResult{}
 	}
 	t.running = make(chan struct{})
 	d.follows.Go(func() {
-		fault, err := d.tryRuntime()
-		if fault != "" { // a single failure must not take the tasks of system jobs off this node
-			fault, err = d.tryRuntime()
+		for _, one := range d.allTrials() {
+			d.runTrial(one)
 		}
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		switch {
-		case err != nil:
-			d.cfg.Log.Debug("cannot try the runtime of images", "err", err)
-		case fault == "":
-			d.cfg.Log.Info("a trial container has run", "runtime", d.runtime[0])
-			t.fault, t.passed = "", file.Ctim
-		default:
-			if t.fault == "" {
-				d.cfg.Log.Error("images cannot run, because a trial container has failed", "err", fault)
-			}
-			t.fault, t.passed = fault, unix.Timespec{}
-		}
 		close(t.running)
-		t.running = nil
+		t.running, t.settled, t.due = nil, true, time.Now().Add(trialEvery)
 	})
+	return t.running
 }
 
-func (t *runtimeTrial) close() {
+// runTrial does nothing if the trial has passed with the present files.
+func (d *Driver) runTrial(one trial) {
+	was, now := d.trialResult(one.of), trialResult{}
+	if one.applies() {
+		versions := versionsOf(append([]string{d.cfg.Shim[0]}, one.files()...))
+		if versions == was.passed {
+			return
+		}
+		if now.fault, now.err = one.run(); now.fault != "" { // a single failure must not stop the tasks of system jobs
+			now.fault, now.err = one.run()
+		}
+		switch {
+		case d.life.Err() != nil:
+			return
+		case now.err != nil:
+			if now.fault = was.fault; was.err == nil {
+				d.cfg.Log.Warn("cannot make a trial", "of", one.of, "err", now.err)
+			}
+		case now.fault == "":
+			d.cfg.Log.Info("a trial " + string(one.of) + " has run")
+			now.passed = versions
+		case was.fault == "":
+			d.cfg.Log.Error("a trial "+string(one.of)+" has failed, so the node offers none", "err", now.fault)
+		}
+	}
+	d.trials.mu.Lock()
+	defer d.trials.mu.Unlock()
+	d.trials.results[one.of] = now
+}
+
+// versionsOf returns a text that changes with any of the files. A sysctl has no useful time, so its value counts.
+func versionsOf(files []string) (versions string) {
+	for _, name := range files {
+		var st unix.Stat_t
+		if strings.HasPrefix(name, sysctlDir) {
+			versions += readSysctl(name)
+		} else if unix.Stat(name, &st) == nil {
+			versions += fmt.Sprint(st.Ino, st.Ctim)
+		}
+		versions += name + "\n"
+	}
+	return versions
+}
+
+const sysctlDir = "/proc/sys/"
+
+// readSysctl returns "" for one that the kernel does not have.
+func readSysctl(file string) string {
+	value, _ := os.ReadFile(file)
+	return strings.TrimSpace(string(value))
+}
+
+func (d *Driver) trialResult(a ability) trialResult {
+	d.trials.mu.Lock()
+	defer d.trials.mu.Unlock()
+	return d.trials.results[a]
+}
+
+func (d *Driver) lastFault(a ability) string { return d.trialResult(a).fault }
+
+// failure is the last trial's fault as "fault; advice", or is empty.
+func (d *Driver) failure(a ability, advice string) string {
+	fault := d.lastFault(a)
+	if fault == "" {
+		return ""
+	}
+	return "a trial " + string(a) + " has failed: " + strings.ReplaceAll(fault, "; ", ", ") + "; " + advice
+}
+
+// whyNoSandboxes is empty on a node that does not try to make any.
+func (d *Driver) whyNoSandboxes() string {
+	return d.failure(sandboxes, "let the daemon mount and use seccomp, which a container, SELinux or AppArmor can "+
+		"forbid, and read dmesg")
+}
+
+// WhyNoImages tells why this node's sandboxes cannot have images, as "fault; advice", or is empty. It repeats the
+// trials that have not passed, and gives the earlier result if ctx ends first.
+func (d *Driver) WhyNoImages(ctx context.Context) string {
+	d.awaitTrials(ctx)
+	if d.runtime == nil {
+		return "there is no runtime; install runc, or crun if all cgroups are v2, and restart dcd"
+	}
+	return d.failure(images, "install another version of "+filepath.Base(d.runtime[0]))
+}
+
+// TrialGaps lists the trials of sandboxes and nested containers that have failed, and all that could not be made. Each
+// entry has the form "fault; advice".
+func (d *Driver) TrialGaps() (gaps []string) {
+	d.trials.mu.Lock()
+	if d.sandbox && !d.trials.settled {
+		gaps = append(gaps, "the node has not ended its first trials; run the doctor again in a minute")
+	}
+	d.trials.mu.Unlock()
+	if why := d.whyNoSandboxes(); why != "" {
+		gaps = append(gaps, "only tasks with host: true can run, because "+why)
+	}
+	if why := d.whyNoNesting(); why != "" {
+		gaps = append(gaps, "tasks cannot make user namespaces, because "+why)
+	}
+	for _, one := range d.allTrials() {
+		if err := d.trialResult(one.of).err; err != nil {
+			gaps = append(gaps, fmt.Sprintf("a trial %s could not be made, so the node may offer what does not work: %s; "+
+				"remove that cause, and the node tries again within a minute",
+				one.of, strings.ReplaceAll(err.Error(), "; ", ", ")))
+		}
+	}
+	return gaps
+}
+
+func (t *trials) close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.closed = true
-}
-
-// tryRuntime runs a task with an image, and returns the runtime's fault. An error says nothing about the runtime. The
-// task has a driver of its own, so that nobody takes it for one of the node's.
-func (d *Driver) tryRuntime() (fault string, _ error) {
-	dir := filepath.Join(d.cfg.Dir, trialDir)
-	program := filepath.Join(dir, "root", trialProgram)
-	defer os.RemoveAll(dir)
-	// The image has an empty file in the program's place, or the shim would report any failure as a missing command.
-	err := errors.Join(unix.Access(trialProgram, unix.X_OK), os.RemoveAll(dir),
-		os.MkdirAll(filepath.Dir(program), 0o755), os.WriteFile(program, nil, 0o755))
-	if err != nil {
-		return "", err
-	}
-	own, err := New(Config{Dir: dir, Shim: d.cfg.Shim, Cgroup: d.cfg.Cgroup})
-	if err != nil {
-		return "", err
-	}
-	defer own.Close()
-	own.cfg.Data = func(context.Context, *work.Owner) fs.FS { return os.DirFS(dir) }
-	own.runtime, own.appArmorProfile = d.runtime, d.appArmorProfile
-	p, err := own.startTrial()
-	if err != nil {
-		return "", err
-	}
-	p.Order(shim.Order{Deadline: shim.Now() + trialTimeout})
-	select {
-	case <-p.Done():
-	case <-d.closing:
-	case <-time.After(trialTimeout):
-	}
-	p.Abort()
-	<-p.Done()
-	switch exit := p.Exit(); {
-	case exit.Cause == shim.Itself && exit.Code == 0:
-		return "", nil
-	case exit.Cause == shim.Failed && strings.Contains(exit.Reason, filepath.Base(d.runtime[0])+":"):
-		return exit.Reason, nil
-	default:
-		return "", errors.New(exit.Reason)
-	}
-}
-
-// startTrial is Start, with the host's programs in the image.
-func (d *Driver) startTrial() (*Process, error) {
-	text := []byte("{image: " + jobspec.DataPath + "root, command: [" + trialProgram + "]}")
-	spec, err := jobspec.Parse(text)
-	if err != nil {
-		return nil, err
-	}
-	t := &Task{Attempt: &work.Attempt{Number: 1}, Owner: &work.Owner{}, Text: text, Spec: spec, Format013: true}
-	p := d.newProcess(t.Attempt.Name())
-	d.group.child(p.name).destroy() // what a crash has left
-	err = os.Mkdir(p.dir, 0o700)
-	if err == nil {
-		err = p.prepare(context.Background(), t)
-	}
-	if err == nil {
-		err = mountHostPrograms(p.path(shim.BundleDir + "/config.json"))
-	}
-	if err == nil {
-		err = p.spawn()
-	}
-	if err != nil {
-		p.Group.destroy()
-		return nil, err
-	}
-	return p, nil
-}
-
-func mountHostPrograms(configFile string) error {
-	var config specs.Spec
-	if err := readJSON(configFile, &config); err != nil {
-		return err
-	}
-	for _, dir := range []string{"/bin", "/lib", "/lib64", "/usr"} {
-		if source, err := filepath.EvalSymlinks(dir); err == nil {
-			config.Mounts = append(config.Mounts, specs.Mount{
-				Destination: dir, Type: "bind", Source: source, Options: []string{"rbind", "ro", "nosuid", "nodev"},
-			})
-		}
-	}
-	return writeJSON(configFile, &config)
 }

@@ -1,6 +1,7 @@
 package driver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -89,6 +90,15 @@ func (d *Driver) newDiskSet() *disk.Set {
 
 // WhyNoDisks tells why this node cannot have disks, as "fault; advice". It is empty if the node can.
 func (d *Driver) WhyNoDisks() string {
+	if d.lastFault(sandboxes) != "" {
+		return "sandboxes do not work; repair those first"
+	}
+	return cmp.Or(d.lackForDisks(), d.failure(disks, "install the modules loop and ext4, allow the daemon to use "+
+		"them and to run the programs of e2fsprogs, and read dmesg"))
+}
+
+// lackForDisks is WhyNoDisks without the trials.
+func (d *Driver) lackForDisks() string {
 	switch {
 	case !d.sandbox:
 		return "tasks have no sandbox; run the daemon as root, on Linux 5.14 or later"
@@ -133,7 +143,7 @@ func (d *Driver) StopDisks(ctx context.Context, final bool) error { return d.dis
 // openDisk mounts a disk on this node unless another task has, and tells the shim to take it.
 func (p *Process) openDisk(ctx context.Context, v jobspec.Volume, found *work.Volume) error {
 	d, t := p.driver, p.Task()
-	if why := d.WhyNoDisks(); why != "" {
+	if why := d.lackForDisks(); why != "" {
 		return errors.New("this node cannot have disks: " + why)
 	}
 	if err := d.probeShim(mounter.ProbeArgument, "mount disks", &d.disks.shimChecked); err != nil {

@@ -195,6 +195,9 @@ const (
 	ImagesLabel  = "images"
 )
 
+// HostOnlyLabel is "true" on a node whose sandboxes do not work, so that it can run only tasks with host: true.
+const HostOnlyLabel = "dc.host-only"
+
 // Requires gives the constraints, with those that other keys imply.
 func (s *Spec) Requires() []Constraint {
 	all := slices.Clone(s.Constraints)

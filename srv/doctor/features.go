@@ -124,6 +124,9 @@ func hasPidfs() bool {
 func judgeFeatures(nodes []*doctorpb.Facts) []Finding {
 	var kernels, images, devices merger
 	for _, facts := range nodes {
+		for _, gap := range facts.TrialGaps {
+			images.add(facts.Node, warningOf("trials", gap))
+		}
 		for _, gap := range facts.KernelGaps {
 			kernels.add(facts.Node, warningOf("features", gap))
 		}

@@ -28,6 +28,17 @@ func TestEachMissingFeatureIsNamed(t *testing.T) {
 	}
 }
 
+func TestFailedTrialsAndUnfollowedAutomountsAreNamed(t *testing.T) {
+	nodes := healthy(2)
+	nodes[0].TrialGaps, nodes[1].Automounts = []string{"it has failed; repair it"}, []string{"/cvmfs", "/home"}
+	got := faults(t, JudgeMachines(nodes)...)
+	for _, want := range []string{"warning trials [n1] it has failed", "automounts [n2]", "at /cvmfs, /home after"} {
+		if !strings.Contains(got, want) {
+			t.Errorf("no %q in %s", want, got)
+		}
+	}
+}
+
 func TestRootProbesFUSEWhateverTheKernelIsCalled(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("it needs root")

@@ -77,7 +77,7 @@ func JudgeMachines(nodes []*doctorpb.Facts) (findings []Finding) {
 		findings = append(findings, faults.or(check.name, check.summary(nodes))...)
 	}
 	return slices.Concat(findings, judgeLimits(nodes), judgeContainment(nodes), judgeVolumes(nodes),
-		judgeFilesystems(nodes), judgeFeatures(nodes), judgeIndexing(nodes), judgeWeb(nodes))
+		judgeFilesystems(nodes), judgeFeatures(nodes), judgeAutomounts(nodes), judgeIndexing(nodes), judgeWeb(nodes))
 }
 
 // judgeWeb has a finding only if a web listener undercuts mode enforce.
@@ -116,6 +116,21 @@ func judgeVolumes(nodes []*doctorpb.Facts) []Finding {
 	for _, facts := range nodes {
 		if facts.NoDisks != "" {
 			faults.add(facts.Node, warningOf("volumes", "volumes cannot be disks, because "+facts.NoDisks))
+		}
+	}
+	return faults.findings
+}
+
+// judgeAutomounts has a finding only for nodes with automount points that are not followed.
+func judgeAutomounts(nodes []*doctorpb.Facts) []Finding {
+	var faults merger
+	for _, facts := range nodes {
+		if len(facts.Automounts) > 0 {
+			faults.add(facts.Node, Finding{
+				Check: "automounts", Level: Warning,
+				Text:   "tasks cannot use what is automounted at " + Abbreviate(facts.Automounts) + " after their start",
+				Advice: "If they need that, give those directories to dcd run --follow-mounts (DCD_FOLLOW_MOUNTS).",
+			})
 		}
 	}
 	return faults.findings

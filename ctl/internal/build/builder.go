@@ -12,7 +12,6 @@ import (
 	"os"
 	"os/exec"
 	"strings"
-	"syscall"
 
 	"github.com/opencontainers/go-digest"
 
@@ -78,7 +77,7 @@ func runBuilder(ctx context.Context, r *Request, g *registry, stderr io.Writer) 
 	var result strings.Builder
 	cmd := exec.CommandContext(ctx, buildjob.Program)
 	cmd.Stdout, cmd.Stderr, cmd.Env = &result, stderr, []string{"PATH=" + os.Getenv("PATH"), "HOME=/tmp"}
-	if cmd.SysProcAttr, err = newNamespaces(); err != nil {
+	if cmd.SysProcAttr, err = buildjob.Namespaces(); err != nil {
 		return done, err
 	}
 	input, err := cmd.StdinPipe()
@@ -101,28 +100,4 @@ func runBuilder(ctx context.Context, r *Request, g *registry, stderr io.Writer) 
 		return done, fmt.Errorf("dc-build: %w", err)
 	}
 	return done, errors.New(result.String())
-}
-
-// newNamespaces give a process the right to mount, with all ids of the task.
-func newNamespaces() (*syscall.SysProcAttr, error) {
-	uids, uidErr := ownIDs("uid_map")
-	gids, gidErr := ownIDs("gid_map")
-	return &syscall.SysProcAttr{
-		Cloneflags:  syscall.CLONE_NEWUSER | syscall.CLONE_NEWNS | syscall.CLONE_NEWPID,
-		UidMappings: uids, GidMappings: gids, GidMappingsEnableSetgroups: true,
-		Setsid: true, // the hang-up of a session must not end it before it has cleaned up
-	}, errors.Join(uidErr, gidErr)
-}
-
-// ownIDs maps each id of this user namespace to itself.
-func ownIDs(file string) (ids []syscall.SysProcIDMap, _ error) {
-	text, err := os.ReadFile("/proc/self/" + file)
-	for line := range strings.Lines(string(text)) {
-		var first, outside, size int
-		if _, err := fmt.Sscan(line, &first, &outside, &size); err != nil {
-			return nil, err
-		}
-		ids = append(ids, syscall.SysProcIDMap{ContainerID: first, HostID: first, Size: size})
-	}
-	return ids, err
 }

@@ -13,6 +13,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/scheduler/driver/internal/follow"
 )
 
 // A forker is the thread from which all processes of the task are forked. Go cannot run code between fork and exec, so what they are to inherit is done
@@ -26,6 +28,8 @@ type forker struct {
 	// inImage is set for the thread of a step in an image.
 	inImage bool
 	closed  atomic.Bool
+	// follower is nil without Brief.FollowMounts.
+	follower *follow.Follower
 
 	mu      sync.Mutex // held across a fork, so that a child is known before it is reaped
 	waiters map[int]chan unix.WaitStatus
@@ -53,6 +57,9 @@ func (f *forker) open(b *Brief) (err error) {
 		f.cgroup, err = os.Open(b.Cgroup)
 	}
 	go f.serve()
+	if err == nil && b.NestingProfile != "" {
+		return f.onThread(func() error { return enterProfile(b.NestingProfile) })
+	}
 	return err
 }
 
@@ -106,7 +113,7 @@ func (f *forker) fork(command []string, stdio []int) (pid int, ended chan unix.W
 // forkWith is fork with another environment. With terminal, stdio[0] becomes the controlling terminal.
 func (f *forker) forkWith(command, env []string, stdio []int, terminal bool) (int, chan unix.WaitStatus, error) {
 	attr := f.attributes(env, stdio, terminal)
-	program, err := find(command[0], f.brief.Env)
+	program, err := f.find(command[0])
 	if err != nil {
 		return 0, nil, err
 	}
@@ -192,11 +199,15 @@ func candidates(name string, env []string) (paths []string) {
 	return paths
 }
 
-func find(name string, env []string) (string, error) {
+func find(name string, env []string) (string, error) { return findAfter(name, env, func(string) {}) }
+
+// findAfter calls prepare before it looks at a path.
+func findAfter(name string, env []string, prepare func(path string)) (string, error) {
 	for _, path := range candidates(name, env) {
 		if path == name {
 			return name, nil
 		}
+		prepare(path)
 		if st, err := os.Stat(path); err == nil && st.Mode().IsRegular() && st.Mode()&0o111 != 0 {
 			return path, nil
 		}

@@ -1,8 +1,12 @@
 package shim
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
+	"os"
 	"slices"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 )
@@ -54,4 +58,57 @@ func openUserNamespace(pid int) (int, error) {
 		fd = parent
 	}
 	return -1, err
+}
+
+// enterProfile puts this thread, and so all that it forks, under an AppArmor profile. The rest of the shim stays as it
+// is. It must come before no_new_privs.
+func enterProfile(name string) error {
+	if err := os.WriteFile("/proc/thread-self/attr/apparmor/current", []byte("changeprofile "+name), 0); err != nil {
+		return fmt.Errorf("enter the AppArmor profile %s: %v", name, errors.Unwrap(err))
+	}
+	return nil
+}
+
+// TrialsArgument is ProbeArgument for a shim that knows TryNestingArgument.
+const TrialsArgument = "can-make-trials"
+
+// TryNestingArgument makes the shim's program do what a container runtime does first, and print what has failed.
+const TryNestingArgument = "try-nesting"
+
+func tryNesting() int {
+	stage := runInNamespaces
+	if os.Getpid() == 1 {
+		stage = mountInNamespaces
+	}
+	if err := stage(); err != nil {
+		fmt.Println(err)
+		return 1
+	}
+	return 0
+}
+
+func runInNamespaces() error {
+	root := func(id int) []syscall.SysProcIDMap { return []syscall.SysProcIDMap{{HostID: id, Size: 1}} }
+	child, err := os.StartProcess("/proc/self/exe", os.Args, &os.ProcAttr{
+		Files: []*os.File{os.Stdin, os.Stdout, os.Stderr},
+		Sys: &syscall.SysProcAttr{
+			Cloneflags:  unix.CLONE_NEWUSER | unix.CLONE_NEWNS | unix.CLONE_NEWPID,
+			UidMappings: root(os.Geteuid()), GidMappings: root(os.Getegid()),
+		},
+	})
+	if err != nil {
+		return fmt.Errorf("make a user namespace: %v", errors.Unwrap(err))
+	}
+	end, err := child.Wait()
+	if err == nil && !end.Success() {
+		return fmt.Errorf("(%v)", end) // after its own words
+	}
+	return err
+}
+
+func mountInNamespaces() error {
+	const flags = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
+	return cmp.Or(os.NewSyscallError("mount a tmpfs", unix.Mount("tmpfs", "/tmp", "tmpfs", flags, "")),
+		os.NewSyscallError("mount /proc", unix.Mount("proc", "/proc", "proc", flags, "")),
+		os.NewSyscallError("pivot_root", unix.PivotRoot("/tmp", "/tmp")))
 }

@@ -44,7 +44,7 @@ const (
 	mountFD     // and its mount, not attached anywhere
 	diskFD      // with Brief.DiskBytes: a mount of the task's disk, likewise
 	secretsFD   // with Brief.HasSecrets: a MemoryFile of the values by their names
-	firstLinkFD // and following: a socket to the mounter of each Volume with Disk
+	firstLinkFD // and following: a socket to the mounter of each Volume with Disk; see also Brief.FollowMounts
 )
 
 // A Brief is what a shim is to run.
@@ -91,6 +91,12 @@ type Brief struct {
 
 	// Nested lets a task without an image make user namespaces, and mounts in them.
 	Nested bool `json:",omitempty"`
+	// NestingProfile is the AppArmor profile that such a task needs on this host.
+	NestingProfile string `json:",omitempty"`
+
+	// FollowMounts are the directories below which a sandbox without an image gets the host's later mounts. With any,
+	// the shim's last descriptor is the host's mount namespace.
+	FollowMounts []string `json:",omitempty"`
 
 	// OwnerUID and OwnerGID are set for a task with own-users. Its range has them even if they are large.
 	OwnerUID, OwnerGID uint32 `json:",omitempty"`

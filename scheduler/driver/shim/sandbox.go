@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/scheduler/driver/internal/follow"
 	"missingos/scheduler/driver/internal/mounttable"
 )
 
@@ -47,6 +48,18 @@ func (b *builder) mount(source, path, kind string, flags uintptr, options string
 
 func (b *builder) bind(source, path string) { b.mount(source, path, "", unix.MS_BIND|unix.MS_REC, "") }
 
+// bindUnmounted is bind for a source that may be an automount point, such as systemd's /boot. mount(2) would wait for
+// its automounter, whose mount never reaches this namespace.
+func bindUnmounted(source, path string) error {
+	const flags = unix.OPEN_TREE_CLONE | unix.OPEN_TREE_CLOEXEC | unix.AT_RECURSIVE | unix.AT_NO_AUTOMOUNT
+	mount, err := unix.OpenTree(unix.AT_FDCWD, source, flags)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(mount)
+	return unix.MoveMount(mount, "", unix.AT_FDCWD, path, unix.MOVE_MOUNT_F_EMPTY_PATH)
+}
+
 func (b *builder) link(target, path string) {
 	b.do("link", path, func() error { return unix.Symlink(target, path) })
 }
@@ -63,6 +76,7 @@ func (s *shim) isolate() error {
 	b.bind(root, root)
 	devices.layerHost()
 	b.host(s)
+	b.follow(s)
 	b.devices(s.GPUs)
 	if s.Nested {
 		b.fuseDevice()
@@ -90,7 +104,7 @@ func (s *shim) isolate() error {
 	}
 	points := b.mountPoints(s)
 	b.do("make read-only", "/", func() error {
-		return unix.MountSetattr(unix.AT_FDCWD, site, unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY | unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV})
+		return unix.MountSetattr(unix.AT_FDCWD, site, unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: follow.Restrictions})
 	})
 	b.do("allow devices in", "/dev", func() error {
 		return unix.MountSetattr(unix.AT_FDCWD, root, 0, &unix.MountAttr{Attr_clr: unix.MOUNT_ATTR_NODEV})
@@ -112,6 +126,7 @@ func (s *shim) isolate() error {
 		b.chroot(s)
 	}
 	b.do("chdir", WorkPath, func() error { return unix.Chdir(WorkPath) })
+	b.startFollowing(s, slices.Concat(points, devices.points))
 	if b.err == nil {
 		s.keepCovers()
 	}
@@ -147,7 +162,7 @@ func (b *builder) host(s *shim) {
 		case path == etcPath && s.ownsEtc():
 		case e.IsDir():
 			b.mkdir(0o755, root+path)
-			b.bind(path, root+path)
+			b.do("mount", path, func() error { return bindUnmounted(path, root+path) })
 		case e.Type() == fs.ModeSymlink:
 			target, _ := os.Readlink(path)
 			b.link(target, root+path)
@@ -188,7 +203,7 @@ func hideTrees() error {
 	table, err := mounttable.Read()
 	for _, m := range table {
 		path := m.Mountpoint
-		if m.FSType != "fuse.dc" || !strings.HasPrefix(path, root+"/") {
+		if m.FSType != follow.TreeType || !strings.HasPrefix(path, root+"/") {
 			continue
 		}
 		if err := unix.Unmount(path, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); err != nil && err != unix.ENOENT && err != unix.EINVAL { // else nothing reaches it

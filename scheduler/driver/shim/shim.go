@@ -87,7 +87,9 @@ func Main() int {
 		return watchExit()
 	case debugArgument:
 		return enterDebugger()
-	case ProbeArgument, VolumesArgument, RangesArgument, DevicesArgument, mounter.ProbeArgument:
+	case TryNestingArgument:
+		return tryNesting()
+	case ProbeArgument, VolumesArgument, RangesArgument, DevicesArgument, TrialsArgument, mounter.ProbeArgument:
 		return 0
 	case mounter.Argument:
 		return mounter.Main(func(fd int) mounter.Conn { return NewConn(fd) })

@@ -132,7 +132,7 @@ func cloneMount(m imagestep.Mount, dir int, name string) (fd int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	attr := &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_NOSUID, Propagation: unix.MS_PRIVATE}
+	attr := &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_NOSUID, Propagation: unix.MS_SLAVE} // for automounts
 	if m.ReadOnly {
 		attr.Attr_set |= unix.MOUNT_ATTR_RDONLY
 	}
@@ -167,6 +167,7 @@ func (r *stepRoot) enterSite(b *builder) {
 		r.namespace, err = os.Readlink(own)
 		return cmp.Or(err, unix.Setns(int(namespace.Fd()), unix.CLONE_NEWNS))
 	})
+	b.mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")                     // or the task would lose its automounts with these
 	b.mount("dc", "/proc", "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755") // any directory would do
 	b.pivot("/proc")
 	b.mkdir(0o755, "/run", "/run/dc", rootInSite, "/proc", lowerInSite, layersInSite)

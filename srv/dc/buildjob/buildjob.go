@@ -17,6 +17,12 @@ const (
 	Registry = "/tmp/registry" // a socket; the host of an image's name is the first part of its repository
 )
 
+// TrialFlag makes dc-build try a small build in a task that has no dcctl, and print what has failed.
+const TrialFlag = "--trial"
+
+// HostPrograms are the directories of the host that the container of a trial has in place of an image's.
+var HostPrograms = []string{"/bin", "/lib", "/lib64", "/usr"}
+
 // Output is the name under which an image is pushed to the [Registry].
 const Output = "built.invalid/image"
 

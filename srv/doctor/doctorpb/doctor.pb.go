@@ -282,6 +282,8 @@ type Facts struct {
 	Filesystems        []*Filesystem          `protobuf:"bytes,25,rep,name=filesystems,proto3" json:"filesystems,omitempty"`                                   // of its directory and its further disks; since 0.15
 	DeviceGaps         []string               `protobuf:"bytes,26,rep,name=device_gaps,json=deviceGaps,proto3" json:"device_gaps,omitempty"`                   // why tasks cannot have some devices; each is "fault; advice"; since 0.15
 	NoBuilds           string                 `protobuf:"bytes,27,opt,name=no_builds,json=noBuilds,proto3" json:"no_builds,omitempty"`                         // why it cannot build images though it has nested containers: "fault; advice"; since 0.16
+	TrialGaps          []string               `protobuf:"bytes,28,rep,name=trial_gaps,json=trialGaps,proto3" json:"trial_gaps,omitempty"`                      // trials that have failed or could not be made; each is "fault; advice"; since 0.16
+	Automounts         []string               `protobuf:"bytes,29,rep,name=automounts,proto3" json:"automounts,omitempty"`                                     // the automount points that do not work for its tasks; since 0.16
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -503,6 +505,20 @@ func (x *Facts) GetNoBuilds() string {
 		return x.NoBuilds
 	}
 	return ""
+}
+
+func (x *Facts) GetTrialGaps() []string {
+	if x != nil {
+		return x.TrialGaps
+	}
+	return nil
+}
+
+func (x *Facts) GetAutomounts() []string {
+	if x != nil {
+		return x.Automounts
+	}
+	return nil
 }
 
 type Filesystem struct {
@@ -801,7 +817,7 @@ const file_doctor_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04json\x18\x02 \x01(\bR\x04json\"!\n" +
 	"\vAlertsReply\x12\x12\n" +
-	"\x04text\x18\x01 \x01(\fR\x04text\"\xdb\a\n" +
+	"\x04text\x18\x01 \x01(\fR\x04text\"\x9a\b\n" +
 	"\x05Facts\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1b\n" +
 	"\tno_answer\x18\x02 \x01(\tR\bnoAnswer\x12\x17\n" +
@@ -834,7 +850,12 @@ const file_doctor_proto_rawDesc = "" +
 	"\vfilesystems\x18\x19 \x03(\v2\x18.dc.doctor.v1.FilesystemR\vfilesystems\x12\x1f\n" +
 	"\vdevice_gaps\x18\x1a \x03(\tR\n" +
 	"deviceGaps\x12\x1b\n" +
-	"\tno_builds\x18\x1b \x01(\tR\bnoBuilds\"2\n" +
+	"\tno_builds\x18\x1b \x01(\tR\bnoBuilds\x12\x1d\n" +
+	"\n" +
+	"trial_gaps\x18\x1c \x03(\tR\ttrialGaps\x12\x1e\n" +
+	"\n" +
+	"automounts\x18\x1d \x03(\tR\n" +
+	"automounts\"2\n" +
 	"\n" +
 	"Filesystem\x12\x10\n" +
 	"\x03dir\x18\x01 \x01(\tR\x03dir\x12\x12\n" +

@@ -142,6 +142,7 @@ func (s *Service) Examine(ctx context.Context, req *doctorpb.ExamineRequest) (*d
 	if s.Tasks != nil {
 		facts.RunsTasks, facts.NoDisks = true, s.Tasks.WhyNoDisks()
 		facts.DeviceGaps, facts.NoBuilds = s.Tasks.DeviceGaps(), s.Tasks.WhyNoBuilds()
+		facts.TrialGaps, facts.Automounts = s.Tasks.TrialGaps(), s.Tasks.UnfollowedAutomounts()
 		facts.Sandboxes, facts.MissingControllers = s.Tasks.Sandboxes(), s.Tasks.MissingControllers()
 		if facts.Contains = env.Worker || env.Auth.Rules().Enforce(); facts.Contains {
 			facts.ContainmentGaps = s.Tasks.ContainmentGaps()

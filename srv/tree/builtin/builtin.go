@@ -44,8 +44,8 @@ type Settings struct {
 	NoLongEntries bool
 	// NestedContainers lets the node's tasks make user namespaces.
 	NestedContainers bool
-	// CDIDirs and DefaultDevices are those of driver.Config, separated by commas so that Settings stays comparable.
-	CDIDirs, DefaultDevices string
+	// These are those of driver.Config, separated by commas so that Settings stays comparable.
+	CDIDirs, DefaultDevices, FollowMounts string
 	// TaskCgroup is the directory of the delegated cgroup below which tasks run; "" is none.
 	TaskCgroup string
 }

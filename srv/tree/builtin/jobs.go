@@ -109,7 +109,7 @@ func (b *set) newDriver(env *tree.Env) (*driver.Driver, error) {
 	cfg.Users = env.Auth
 	cfg.ReserveBytes, cfg.ReleaseSpace = int64(env.Disk().Reserve), env.Caches.Release
 	cfg.CDIDirs, cfg.DefaultDevices = splitList(b.settings.CDIDirs), splitList(b.settings.DefaultDevices)
-	cfg.NestedContainers = b.settings.NestedContainers
+	cfg.NestedContainers, cfg.FollowMounts = b.settings.NestedContainers, splitList(b.settings.FollowMounts)
 	cfg.Data = func(ctx context.Context, _ *work.Owner) fs.FS {
 		reader, _ := dc.PrincipalOf(ctx) // the agent has put the job there
 		reader.Node = env.Node
@@ -207,9 +207,10 @@ func (b *set) startAgent(env *tree.Env) *agent.Agent {
 	return agent.Start(agent.Config{
 		Flush: b.writeback.Flush, Uncommitted: b.dataFS.Uncommitted, Formats: env.Gates(),
 		Offer: func() *work.Node {
+			tried := b.tasks.Tried()
 			self, _ := env.Directory.Member(env.Node)
 			o := machine.Offer(self.Labels, self.Drain)
-			if env.Disk().Shortage != "" {
+			if env.Disk().Shortage != "" || !tried {
 				o.Capacity[work.Slots] = 0 // unlike a drain, this leaves running tasks alone
 			}
 			o.Boot = b.tasks.Boot()

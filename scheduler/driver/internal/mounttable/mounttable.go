@@ -14,6 +14,15 @@ func Read() ([]*mountinfo.Info, error) {
 	return parse(text), err
 }
 
+// ReadThread is Read for a thread that has joined another mount namespace.
+func ReadThread() ([]*mountinfo.Info, error) {
+	text, err := os.ReadFile(ThreadFile)
+	return parse(text), err
+}
+
+// ThreadFile is the table of the calling thread. poll(2) reports POLLPRI on it after a change.
+const ThreadFile = "/proc/thread-self/mountinfo"
+
 // maxFieldBytes has room for any path that a system call takes, also with escapes. A line's root, mount point and
 // source together stay below the library's limit of 64 KiB.
 const maxFieldBytes = 20 << 10
