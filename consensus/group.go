@@ -67,6 +67,7 @@ type Group struct {
 	wg      sync.WaitGroup
 
 	silent, fatalStall atomic.Bool  // what the watchdog has done
+	stallSeen          sighting     // the watch only
 	patient            atomic.Bool  // Raft has the long timeout
 	heard              atomic.Int64 // when a heartbeat last came that was answered in Raft's place, after the host began; a time.Duration, so that no step of the wall clock counts
 	tuned              tuning       // what Raft is set to; the host's watch only

@@ -84,7 +84,7 @@ type Timing struct {
 	// (default 1 min) after the pull.
 	HoldLife, HoldLinger time.Duration
 	StallSilent          time.Duration // a write that takes so long costs leadership; default 2 s
-	StallFatal           time.Duration // and so long ends the process; default 20 s
+	StallFatal           time.Duration // and so long with a processor ends the process; default 20 s
 }
 
 func (t Timing) withDefaults() Timing {
@@ -126,6 +126,7 @@ type Host struct {
 	transport *transport.Transport
 	began     time.Time
 	resumed   time.Time     // when the watch last found that this process had been stopped; the watch only
+	paused    time.Duration // for how long in all; the watch only
 	closing   chan struct{} // closed by Close
 	watching  sync.WaitGroup
 

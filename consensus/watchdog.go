@@ -10,7 +10,8 @@ import (
 //
 // A disk hangs if a write of a log does not end, or an apply gets no further. Raft's heartbeats come from goroutines of their own, so
 // a leader with a hung disk would stay leader for ever and every write with it. After Timing.StallSilent the group's lane goes silent, so the others
-// elect a leader; after Timing.StallFatal the process ends.
+// elect a leader; after Timing.StallFatal the process ends. Time in which the process was stopped or had no processor
+// counts for the first, since another replica can do better, but not for the second, since a new process cannot.
 func (h *Host) watch() {
 	t := h.cfg.Timing
 	tick := time.NewTicker(min(t.StallSilent/4, t.Election/6))
@@ -24,9 +25,11 @@ func (h *Host) watch() {
 		}
 		// A tick that comes late says that this process was stopped, and its writes with it: they get until
 		// the next one.
-		late := time.Since(last) > min(t.StallSilent, t.Election/2)
+		gap := time.Since(last)
+		late := gap > min(t.StallSilent, t.Election/2)
 		if last = time.Now(); late {
 			h.resumed = last
+			h.paused += gap
 		}
 		groups = h.groupsInto(groups[:0])
 		h.recountKept(groups)
@@ -58,7 +61,7 @@ func (g *Group) busy() bool {
 func (g *Group) lookForStall() {
 	t := g.host.cfg.Timing
 	stall := max(g.store.Stalled(), g.fsm.stalled())
-	if stall > t.StallFatal && g.ctx.Err() == nil {
+	if g.hangs(stall) && g.ctx.Err() == nil {
 		if !g.fatalStall.Swap(true) {
 			g.fatal(fmt.Errorf("a write has been under way for %v: the disk hangs", stall.Round(time.Second)))
 		}
@@ -67,9 +70,36 @@ func (g *Group) lookForStall() {
 	if now := stall > g.backoff.scale(t.StallSilent); g.silent.Swap(now) != now {
 		g.lane.Silence(now)
 		if now {
-			g.log.Warn("the disk is stalled: this replica stops leading", "took", stall)
+			g.log.Warn("a write is stalled, by the disk or for lack of processor time: this replica stops leading",
+				"took", stall)
 		} else {
-			g.log.Info("the disk writes again")
+			g.log.Info("the stalled write has ended")
 		}
 	}
+}
+
+// A sighting is what the watch noted when it first saw that a write had stalled.
+type sighting struct {
+	at     time.Time // zero if no write is stalled
+	paused time.Duration
+	use    processorUse
+}
+
+// hangs tells whether the write that has been under way for stall has had Timing.StallFatal to get on. What went on
+// before it was first seen is unknown, so that counts as Timing.StallSilent.
+func (g *Group) hangs(stall time.Duration) bool {
+	h, t, first := g.host, g.host.cfg.Timing, &g.stallSeen
+	switch {
+	case stall <= min(t.StallSilent, t.StallFatal):
+		*first = sighting{}
+		return false
+	case first.at.IsZero() || stall < time.Since(first.at): // the latter is another write
+		use, _ := readProcessorUse() // without it, only pauses excuse a stall
+		*first = sighting{time.Now(), h.paused, use}
+		return false
+	case stall <= t.StallFatal:
+		return false
+	}
+	use, _ := readProcessorUse()
+	return t.StallSilent+withProcessor(time.Since(first.at), h.paused-first.paused, use.since(first.use)) > t.StallFatal
 }

@@ -48,7 +48,7 @@ var (
 )
 
 var errSilent = errors.New(
-	"this replica's disk is stalled: it sends nothing, so that another replica becomes the leader")
+	"a write of this replica is stalled: it sends nothing, so that another replica becomes the leader")
 
 // Open adds a group; replica answers for it. Messages for a group that is not open are refused.
 func (t *Transport) Open(g dc.GroupID, replica Replica) *Lane {
