@@ -49,6 +49,8 @@ type Call struct {
 	// AtMostOnce must be set if the method is not idempotent. Without it, a node is asked again when its relay fails
 	// before it has passed on anything from that node.
 	AtMostOnce bool
+	// Relayed uses relays however few the nodes are. It is for a caller that asks a large cluster part by part.
+	Relayed bool
 }
 
 // An Answer is the reply of one node. It must not be changed: that of this node shares memory with the handler's.
@@ -147,7 +149,7 @@ func (r *round) run(ctx context.Context) error {
 	asking, cancel := context.WithCancel(ctx)
 	defer cancel()
 	r.cancel = cancel
-	if len(nodes) > MaxDirect && !r.relaying {
+	if (len(nodes) > MaxDirect || r.call.Relayed && len(nodes) > 1) && !r.relaying {
 		r.askThroughRelays(asking, nodes)
 	} else {
 		r.askDirectly(asking, nodes)

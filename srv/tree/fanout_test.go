@@ -230,6 +230,19 @@ func TestAGroupWhoseRelaysFailIsAskedDirectly(t *testing.T) {
 	})
 }
 
+func TestAPartOfALargeClusterCanBeAskedThroughRelays(t *testing.T) {
+	for _, size := range []int{1, 100} { // the first is this node alone
+		synctest.Test(t, func(t *testing.T) {
+			f, call := newFleet(400), lookCall
+			call.Nodes, call.Relayed = f.members[:size], true
+			answers, missing := Gather[work.Sight](dc.WithPrincipal(t.Context(), dc.System(1)), f.fanouts[1], call)
+			if len(answers)+len(missing) != size || f.countDialed() > 1+size/2 {
+				t.Errorf("%d answers and %d missing, by calling %d nodes", len(answers), len(missing), f.countDialed())
+			}
+		})
+	}
+}
+
 func TestARelayForwardsOnlyToServicesOfTrees(t *testing.T) {
 	relay := dcpb.NewRelayClient(newFleet(2).servers[1])
 	h := &dcpb.Header{Principal: rpc.PrincipalHeader(dc.System(2))}

@@ -20,7 +20,7 @@ import (
 // listen on one of the ports of tasks, and then connects to it.
 
 const (
-	// maxPortPeers is on how many nodes each node tries a port.
+	// maxPortPeers is how many of its peers each node calls, and asks for a port.
 	maxPortPeers = 16
 	// The two steps together fit into nodeTimeout. The second leaves time to repeat a lost packet.
 	openTimeout, dialTimeout = 3 * time.Second, 3 * time.Second

@@ -4,7 +4,6 @@ package service
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -15,7 +14,6 @@ import (
 	"missingos/scheduler/driver"
 	"missingos/scheduler/driver/network"
 	"missingos/srv/dc"
-	"missingos/srv/dcpb"
 	"missingos/srv/doctor"
 	"missingos/srv/doctor/doctorpb"
 	"missingos/srv/guard"
@@ -26,7 +24,7 @@ import (
 )
 
 const (
-	// maxPeers is how many nodes each node calls. Up to one more than that, all pairs are tried.
+	// maxPeers is how many nodes each node connects to. Up to one more than that, all pairs are tried.
 	maxPeers    = 128
 	peerTimeout = 4 * time.Second
 	nodeTimeout = peerTimeout + 3*time.Second
@@ -67,25 +65,16 @@ func (s *Service) RegisterAdmin(r grpc.ServiceRegistrar) { doctorpb.RegisterDoct
 
 // ExamineAll implements doctorpb.DoctorServer.
 func (s *Service) ExamineAll(_ *doctorpb.ExamineRequest, out doctorpb.Doctor_ExamineAllServer) error {
-	call := tree.Call{
-		Method: doctorpb.Node_Examine_FullMethodName, Request: &doctorpb.ExamineRequest{}, Timeout: nodeTimeout,
-	}
+	nodes := s.Env.Directory.Members()
 	if self, _ := s.Env.Directory.Member(s.Env.Node); s.Env.Worker { // others would refuse it
-		call.Nodes = []tree.Member{self}
+		nodes = []tree.Member{self}
 	}
-	answers, missing := tree.Gather[doctorpb.Facts](out.Context(), s.Env.Fanout, call)
-	for _, a := range answers {
-		if err := out.Send(a.Reply); err != nil {
-			return err
-		}
-	}
-	for _, m := range missing {
-		facts := &doctorpb.Facts{Node: m.Node.Name, NoAnswer: m.Err.Error(), TooOld: errors.Is(m.Err, dc.Unsupported)}
+	for _, facts := range s.examineNodes(out.Context(), nodes) {
 		if err := out.Send(facts); err != nil {
 			return err
 		}
 	}
-	return nil
+	return out.Context().Err()
 }
 
 // Alerts implements doctorpb.DoctorServer. Every local user may call it, and gets what the file would show.
@@ -125,9 +114,7 @@ func (s *Service) Examine(ctx context.Context, req *doctorpb.ExamineRequest) (*d
 		measuring.Go(func() { noImages, sandboxGaps = s.trySandboxes(ctx) })
 	}
 	peers := choosePeers(members, env.Node, maxPeers)
-	_, missing := tree.Gather[dcpb.ClockReply](dc.WithPrincipal(ctx, dc.System(env.Node)), env.Fanout, tree.Call{
-		Method: dcpb.Clock_Wall_FullMethodName, Request: &dcpb.ClockRequest{}, Nodes: peers, Timeout: peerTimeout,
-	})
+	missing := s.tryPeers(ctx, peers, choosePeers(members, env.Node, maxPortPeers))
 
 	measuring.Wait()
 	facts.NoImages, facts.KernelGaps = noImages, append(facts.KernelGaps, sandboxGaps...)
