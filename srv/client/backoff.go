@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/retry"
@@ -10,6 +11,11 @@ import (
 // maxSearchers is how many calls of one client look for a group's leader at a time. If thousands of calls each asked
 // all replicas several times a second, that would take the processor time that the election needs.
 const maxSearchers = 64
+
+// After longOutage without a leader, calls pause for outageBackoff. Every node has a few calls waiting then, and the
+// members that return would get tens of attempts a second from each. A search that nobody has made for staleSearch
+// says nothing about the group.
+const longOutage, outageBackoff, staleSearch = 10 * time.Second, time.Second, 5 * time.Second
 
 // newBackoff returns the delays between attempts of one call.
 func newBackoff() retry.Backoff {
@@ -20,12 +26,15 @@ func newBackoff() retry.Backoff {
 type search struct {
 	slots chan struct{} // held by a call during its backoff
 	found chan struct{} // closed when the group answers any call
+
+	began, last time.Time // of the backoffs; guarded by the routes' mu
 }
 
 // backOff waits for b's next delay before another attempt on g. If maxSearchers calls are waiting so, it first waits
 // for its turn or for the group to answer another call.
 func (r *routes) backOff(ctx context.Context, g dc.GroupID, b *retry.Backoff) error {
-	s, d := r.searchFor(g), b.Next()
+	s, lasted := r.searchFor(g)
+	d := b.Next()
 	select {
 	case s.slots <- struct{}{}:
 	default:
@@ -40,11 +49,18 @@ func (r *routes) backOff(ctx context.Context, g dc.GroupID, b *retry.Backoff) er
 		}
 	}
 	defer func() { <-s.slots }()
+	if lasted > longOutage {
+		select {
+		case <-time.After(retry.Around(outageBackoff) - d):
+		case <-s.found:
+		case <-ctx.Done():
+		}
+	}
 	retry.Sleep(ctx, d)
 	return ctx.Err()
 }
 
-func (r *routes) searchFor(g dc.GroupID) *search {
+func (r *routes) searchFor(g dc.GroupID) (_ *search, lasted time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s := r.searches[g]
@@ -52,7 +68,12 @@ func (r *routes) searchFor(g dc.GroupID) *search {
 		s = &search{slots: make(chan struct{}, maxSearchers), found: make(chan struct{})}
 		r.searches[g] = s
 	}
-	return s
+	now := time.Now()
+	if now.Sub(s.last) > staleSearch {
+		s.began = now
+	}
+	s.last = now
+	return s, now.Sub(s.began)
 }
 
 // answered lets all calls that wait for g try again.

@@ -50,3 +50,31 @@ func TestManyCallsDoNotFloodAGroupWithoutALeader(t *testing.T) {
 		}
 	})
 }
+
+func TestCallsSlowDownInALongOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const replicas = 3
+		nodes := &anyNode{}
+		c := New(Config{Node: 1, Nodes: nodes, Directory: nodes})
+		// attemptsIn repeats calls with a short deadline, as heartbeats do.
+		attemptsIn := func(d time.Duration) (rounds int) {
+			attempts := 0
+			for range d / (2 * time.Second) {
+				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+				_ = c.Query(ctx, 7, func(context.Context, grpc.ClientConnInterface, *dcpb.Header) error {
+					attempts++
+					return notLeader(0)
+				})
+				cancel()
+			}
+			return attempts / replicas
+		}
+		for range 2 {
+			early, late := attemptsIn(longOutage), attemptsIn(longOutage)
+			if early < 40 || late > 25 {
+				t.Errorf("%d rounds of attempts in the first %v, and %d in the next", early, longOutage, late)
+			}
+			time.Sleep(time.Minute) // the group may have had a leader meanwhile
+		}
+	})
+}

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 
@@ -36,7 +37,10 @@ type conns struct {
 	self  string // where this node listens, told with every request
 	find  func(dc.NodeID) (address string, err error)
 	dial  func(network, address string) (net.Conn, error) // optional
-	greet rpc.Greeting
+	// greetAt, if set, gives the greeting of the connections that are made to an address.
+	greetAt func(address string) rpc.Greeting
+	// sparing, if set, tells whether either end of the connection to a node is a worker. See handshakes.go.
+	sparing func(dc.NodeID) bool
 
 	// Closing a connection waits for its greeting, which can take seconds, so it happens outside mu.
 	closing sync.WaitGroup
@@ -49,6 +53,7 @@ type conns struct {
 type conn struct {
 	address string
 	under   *grpc.ClientConn
+	paced   *pacedHandshakes // nil between full members
 	*rpc.Mux
 }
 
@@ -82,18 +87,51 @@ func (c *conns) remote(n dc.NodeID) (grpc.ClientConnInterface, error) {
 	if old != nil && old.address == address {
 		return old.Mux, nil
 	}
-	cc, err := grpc.NewClient("passthrough:///"+address, c.options(n)...)
+	now, err := c.newConn(n, address)
 	if err != nil {
 		return nil, dc.Errorf(dc.Unavailable, "connect", n.String(), "%s: %w", address, err)
 	}
 	if old != nil {
 		c.closing.Go(old.Close) // the node is elsewhere now: calls to the old address fail, and are retried
 	}
-	small := rpc.MuxConfig{Dial: func(ctx context.Context) (net.Conn, error) { return c.connect(ctx, address) }, TLS: c.id.Client(n), Address: c.self}
-	small.Greet = c.greet
-	now := &conn{address, cc, rpc.NewMux(cc, small)}
 	c.open[n] = now
 	return now.Mux, nil
+}
+
+func (c *conns) newConn(n dc.NodeID, address string) (_ *conn, err error) {
+	made := &conn{address: address}
+	small := rpc.MuxConfig{
+		Dial: func(ctx context.Context) (net.Conn, error) { return c.connect(ctx, address) },
+		TLS:  c.id.Client(n), Address: c.self,
+	}
+	if c.greetAt != nil {
+		small.Greet = c.greetAt(address)
+	}
+	creds, dial, timeout := rpc.ClientCredentials(small.TLS, small.Greet), c.connect, dialTimeout
+	if c.sparing != nil && c.sparing(n) {
+		made.paced, small.OpenAfter = &pacedHandshakes{TransportCredentials: creds}, wireAfterCalls
+		creds, timeout = made.paced, pacedConnectTimeout
+		dial = func(ctx context.Context, address string) (net.Conn, error) {
+			made.paced.awaitTurn(ctx)
+			return c.connect(ctx, address)
+		}
+	}
+	options := append(c.options(timeout), grpc.WithTransportCredentials(creds), grpc.WithContextDialer(dial))
+	if made.under, err = grpc.NewClient("passthrough:///"+address, options...); err != nil {
+		return nil, err
+	}
+	made.Mux = rpc.NewMux(made.under, small)
+	return made, nil
+}
+
+// slowAt tells whether this node's paced connection to n has found something at address that is slow to answer. A
+// further connection would only add to its load.
+func (c *conns) slowAt(n dc.NodeID, address string) bool {
+	c.mu.Lock()
+	cc := c.open[n]
+	c.mu.Unlock()
+	return cc != nil && cc.address == address && cc.paced != nil &&
+		(cc.paced.slow() || cc.under.GetState() == connectivity.Ready)
 }
 
 func (c *conns) connect(ctx context.Context, address string) (net.Conn, error) {
@@ -103,13 +141,11 @@ func (c *conns) connect(ctx context.Context, address string) (net.Conn, error) {
 	return (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", address)
 }
 
-func (c *conns) options(n dc.NodeID) []grpc.DialOption {
+func (c *conns) options(connectTimeout time.Duration) []grpc.DialOption {
 	return []grpc.DialOption{
-		grpc.WithTransportCredentials(rpc.ClientCredentials(c.id.Client(n), c.greet)),
-		grpc.WithContextDialer(c.connect),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
-			MinConnectTimeout: dialTimeout,
+			MinConnectTimeout: connectTimeout,
 		}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepaliveEvery, Timeout: keepaliveWait, PermitWithoutStream: true}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessageBytes), grpc.MaxCallSendMsgSize(maxMessageBytes)),

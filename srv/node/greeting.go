@@ -90,9 +90,16 @@ type peerDaemon struct {
 	notices []string
 }
 
-// greet is the [rpc.Greeting] of both ends. Each round is sent and received before it is acted on, so that closing the
+// greetAt returns the greeting of the connections that this node makes to an address or, without one, accepts.
+func (g *greeter) greetAt(dialed string) rpc.Greeting {
+	return func(conn io.ReadWriter, state tls.ConnectionState) (context.Context, error) {
+		return g.greet(conn, state, dialed)
+	}
+}
+
+// greet is the same at both ends. Each round is sent and received before it is acted on, so that closing the
 // connection cannot discard what the other end still has to read.
-func (g *greeter) greet(conn io.ReadWriter, state tls.ConnectionState) (context.Context, error) {
+func (g *greeter) greet(conn io.ReadWriter, state tls.ConnectionState, dialed string) (context.Context, error) {
 	peer, ok := g.id.Peer(state)
 	if !ok {
 		return nil, errors.New("the peer presented no node certificate of this cluster")
@@ -109,7 +116,7 @@ func (g *greeter) greet(conn io.ReadWriter, state tls.ConnectionState) (context.
 	case g.refused.Load():
 		return nil, errors.New("this daemon is the later of two with one identity")
 	}
-	valid, original := g.admit(peer, other)
+	valid, original := g.admit(peer, other, dialed)
 	seen, verdict := g.marks.latest(peer), &dcpb.Verdict{}
 	if err := exchange(conn, &dcpb.Verdict{Original: original, Seen: seen}, verdict); err != nil {
 		return nil, err
@@ -184,8 +191,9 @@ func (g *greeter) laterDaemon(original string) error {
 }
 
 // admit accepts d as the daemon of a node and closes the connections of its predecessor, unless an earlier daemon still
-// answers at the address that the node had. In that case it gives that address.
-func (g *greeter) admit(n dc.NodeID, d daemon) (valid context.Context, original string) {
+// answers at the address that the node had. In that case it gives that address. If this node has dialed that address,
+// d is the one that answers there.
+func (g *greeter) admit(n dc.NodeID, d daemon, dialed string) (valid context.Context, original string) {
 	p := g.peer(n)
 	p.admitting.Lock()
 	defer p.admitting.Unlock()
@@ -199,7 +207,7 @@ func (g *greeter) admit(n dc.NodeID, d daemon) (valid context.Context, original 
 		known.address, _ = g.find(n) // empty for a node that is not in the map yet
 	}
 	// A clone may advertise the address of its original, since that is saved in the directory.
-	if known.address != "" && (known.address != d.address || known.id != 0) {
+	if known.address != "" && known.address != dialed && (known.address != d.address || known.id != 0) {
 		if rival, ok := g.ask(n, known.address, askTimeout); ok && rival.id != d.id && rival.started <= d.started {
 			g.log.Warn("refusing a second daemon with the identity of a running node",
 				"peer", n.String(), "address", d.address, "original", known.address)

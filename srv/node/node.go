@@ -170,7 +170,8 @@ func (n *Node) open() (net.Listener, error) {
 	if err := n.openGreeter(); err != nil {
 		return nil, err
 	}
-	n.conns.greet = n.greeter.greet
+	n.conns.greetAt = n.greeter.greetAt
+	n.conns.sparing = func(peer dc.NodeID) bool { return n.isWorker() || n.directory.isWorker(peer) }
 	g := &gate{id: n.id, directory: n.directory}
 	admit := &rpc.Admit{Peer: g.peer, Open: openMethods(), Observe: n.metrics.observe, Log: n.log, Spans: n.spans}
 	if err := n.openGuard(g); err != nil {
@@ -179,7 +180,7 @@ func (n *Node) open() (net.Listener, error) {
 	admit.Guard, n.local.Guard = n.guard.Remote(), n.guard.Local()
 	carried := rpc.NewLocal() // what small calls may ask: the same as of the server, Raft included, which n.local does without
 	n.small = rpc.NewMuxServer(carried, admitted(g, admit))
-	n.small.Greet = n.greeter.greet
+	n.small.Greet = n.greeter.greetAt("")
 	n.strangers, n.joins = newStrangers(lis.Addr()), newJoinServer(admit)
 	n.server = newServer(n.id, g, admit, n.small, n.strangers)
 	n.clock = n.newClock()

@@ -146,12 +146,17 @@ func (s *search) findStragglers(ctx context.Context) {
 }
 
 // ask asks peer for addresses and visits those that are new. If it does not answer, its own addresses are visited,
-// where another node may listen by now.
+// where another node may listen by now. One that is merely slow is spared that.
 func (s *search) ask(ctx context.Context, peer dc.NodeID) {
 	s.steps.Go(func() {
 		addresses, err := s.n.askAddresses(ctx, peer, s.wanted)
 		if err != nil {
-			s.visit(ctx, s.n.directory.candidates(peer)...)
+			for _, address := range s.n.directory.candidates(peer) {
+				if s.n.conns.slowAt(peer, address) {
+					s.passOver(address, err)
+				}
+				s.visit(ctx, address)
+			}
 			return
 		}
 		s.mu.Lock()
@@ -165,6 +170,15 @@ func (s *search) ask(ctx context.Context, peer dc.NodeID) {
 			}
 		}
 	})
+}
+
+// passOver counts an address as tried.
+func (s *search) passOver(address string, why error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if _, again := s.tried[address]; !again && len(s.tried) < maxVisits {
+		s.tried[address] = why
+	}
 }
 
 func (s *search) hasAnswered(n dc.NodeID) bool {
@@ -237,7 +251,7 @@ func (g *greeter) visit(ctx context.Context, address string) (_ dc.NodeID, worke
 	greeted := false
 	greet := func(conn io.ReadWriter, state tls.ConnectionState) (context.Context, error) {
 		greeted = true
-		return g.greet(conn, state)
+		return g.greet(conn, state, address)
 	}
 	conn, auth, err := rpc.ClientCredentials(g.id.Client(0), greet).ClientHandshake(ctx, address, raw)
 	if errors.Is(err, errOnlyAsking) {

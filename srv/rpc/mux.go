@@ -59,6 +59,9 @@ type MuxConfig struct {
 	Address string
 	// Greet, if set, runs on each new connection before any call.
 	Greet Greeting
+	// OpenAfter is how many calls must succeed beneath before each attempt to open a wire. It saves the handshake with
+	// a node that is rarely called, or that does not answer.
+	OpenAfter int
 }
 
 // AddressKey is the metadata of a request that tells where its sender listens.
@@ -77,6 +80,7 @@ type Mux struct {
 	opening bool
 	closed  bool
 	retry   time.Time // not before
+	beneath int       // calls that have succeeded for want of a wire, since the last one ended or failed to open
 }
 
 var _ grpc.ClientConnInterface = (*Mux)(nil)
@@ -110,7 +114,10 @@ func (m *Mux) Invoke(ctx context.Context, method string, args, reply any, opts .
 	}
 	size := sizeOf(in)
 	l := m.open()
-	if l == nil || size > muxCallBytes {
+	if l == nil {
+		return m.invokeWithoutWire(ctx, method, args, reply, opts)
+	}
+	if size > muxCallBytes {
 		return m.cc.Invoke(ctx, method, args, reply, opts...)
 	}
 	if err := ctx.Err(); err != nil {
@@ -132,11 +139,21 @@ func (m *Mux) Invoke(ctx context.Context, method string, args, reply any, opts .
 	}
 }
 
+func (m *Mux) invokeWithoutWire(ctx context.Context, method string, args, reply any, opts []grpc.CallOption) error {
+	err := m.cc.Invoke(ctx, method, args, reply, opts...)
+	if err == nil {
+		m.mu.Lock()
+		m.beneath++
+		m.mu.Unlock()
+	}
+	return err
+}
+
 // open gives the link to use; nil for none. The first call after a break goes beneath, so that nobody waits for a wire to open.
 func (m *Mux) open() *link {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.link != nil || m.closed || m.opening || time.Now().Before(m.retry) {
+	if m.link != nil || m.closed || m.opening || m.beneath < m.cfg.OpenAfter || time.Now().Before(m.retry) {
 		return m.link
 	}
 	m.opening = true
@@ -144,7 +161,7 @@ func (m *Mux) open() *link {
 		err := m.run()
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		m.opening = false
+		m.opening, m.beneath = false, 0
 		m.retry = time.Now().Add(muxRetry)
 		if errors.Is(err, errNoWire) {
 			m.retry = time.Now().Add(muxRetryPlain)

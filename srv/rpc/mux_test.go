@@ -95,6 +95,21 @@ func waitLink(t testing.TB, m *Mux) *link {
 	return nil
 }
 
+func TestAWireCanWaitForCallsThatSucceed(t *testing.T) {
+	p := servePort(t, nil, true)
+	m := p.mux(t, p.client)
+	m.cfg.OpenAfter = 2
+	for i, service := range []string{"fail", "fail", "fail", "", ""} {
+		_, _ = health.NewHealthClient(m).Check(t.Context(), &health.HealthCheckRequest{Service: service})
+		m.mu.Lock()
+		if m.opening {
+			t.Errorf("call %d has opened a wire", i)
+		}
+		m.mu.Unlock()
+	}
+	waitLink(t, m)
+}
+
 func TestCallsOnAWireAreToldApart(t *testing.T) {
 	m := conns(t)["wire"].(*Mux)
 	l := waitLink(t, m)
