@@ -69,7 +69,7 @@ LONG_PARTS := long-compute long-scripts long-survive soak-disk-life long-daemons
 RELEASE_STEPS := lint test demo test-all:SHARD=1/3 test-all:SHARD=2/3 test-all:SHARD=3/3
 RELEASE_STEPS += test-last-release test-package test-hosts
 RELEASE_STEPS += test-hosts:HOST=debian13 test-hosts:HOST=debian13-selinux test-hosts:HOST=debian13-arm64
-RELEASE_STEPS += fuzz:FOR=$(FOR) soak:FOR=$(FOR) soak-age:FOR=$(FOR) soak-overwrite:FOR=$(FOR)
+RELEASE_STEPS += fuzz:FOR=$(FOR) soak:FOR=$(FOR) soak-age:FOR=$(FOR) soak-overwrite:FOR=$(FOR) soak-fleet
 RELEASE_STEPS += long-alone $(LONG_PARTS) long-race
 LONG_TEST := env DC_LONG=1 $(TEST) -tags long -timeout 120m
 LONG_COMPUTE := missingos/tests/sim missingos/storage/machine/data
@@ -83,7 +83,7 @@ DISK_LIFE := ^TestADiskKeepsItsFilesThroughItsLife$$
 .PHONY: help deps build build-node up down demo check test test-all stress race test-long lint gen timed
 .PHONY: $(QUICK_PARTS) $(PARTS) test-gate test-last-release fuzz release-check
 .PHONY: deps-mount deps-long long-alone $(LONG_PARTS) long-race api-baseline compat-fixture restart-fixture
-.PHONY: soak soak-age soak-overwrite soak-coding soak-size soak-disk
+.PHONY: soak soak-age soak-overwrite soak-coding soak-size soak-disk soak-fleet
 .PHONY: share install uninstall package test-package test-hosts
 .PHONY: bench bench-cell bench-groups bench-scale bench-size bench-peers clean
 
@@ -271,6 +271,12 @@ soak-disk-life: deps ## 30 seeds of a disk's stops, crashes, growth, copies and 
 soak-size: deps ## a cluster with FILES and MEGABYTES loses a disk, replaces a node and gains one (needs root)
 	@[ "$$(id -u)" = 0 ] || { echo "make soak-size needs root" >&2; exit 1; }
 	$(TEST) -v -timeout 0 ./tests/size -files $(FILES) -megabytes $(MEGABYTES)
+
+# In a mount namespace of its own, the fleet's mounts burden no other program, and go away also after a Ctrl-C.
+soak-fleet: NODES = 200
+soak-fleet: deps ## NODES=200 real daemons join, work, restart, and are without members for a while (needs root)
+	@[ "$$(id -u)" = 0 ] || { echo "make soak-fleet needs root" >&2; exit 1; }
+	tests/tools/batch unshare --mount $(TEST) -v -timeout 0 ./tests/fleet -nodes $(NODES)
 
 long-alone: deps-long build
 	$(LONG_TEST) -p 1 $(LONG_ALONE)

@@ -1,5 +1,5 @@
 // Package daemons runs real daemons for a test, each with a network namespace and a disk of its own, and causes
-// faults among them. It needs root.
+// faults among them. It needs root. A cluster with workers shares one namespace, so it has no faults of the network.
 //
 // The test's process must have no file of the mounts open. A child that it starts closes such files, and would wait for
 // a daemon that is paused.
@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -38,6 +39,8 @@ const (
 	diskBytes = 2 << 30
 	// reserve is the default for such a disk. It is given, so that it does not shrink with the disk.
 	reserve = "512M"
+	// workerReserve keeps the ballast small, which takes memory here.
+	workerReserve = "3M"
 )
 
 // A Cluster is the daemons of one test. Only Run, Dcctl and Sh may be called concurrently with other methods.
@@ -50,6 +53,7 @@ type Cluster struct {
 	scale    binaries.Scale
 	flags    func(node int) []string
 	replicas int         // of each group
+	workers  int         // their numbers follow those of the full members
 	daemons  []*exec.Cmd // by node
 }
 
@@ -60,6 +64,7 @@ type Config struct {
 	Nodes    int                     // [Nodes] by default
 	Replicas int                     // of each group; 3 by default
 	Flags    func(node int) []string // further ones for `dcd run`
+	Workers  int                     // that [Cluster.JoinWorkers] adds; with any, all nodes listen on loopback
 }
 
 // Start starts a cluster that is gone after the test. It runs the programs in bin, or builds them if that is empty.
@@ -70,10 +75,15 @@ func Start(t *testing.T, scale binaries.Scale, bin string) *Cluster {
 // Start starts a cluster that is gone after the test.
 func (cfg Config) Start(t *testing.T) *Cluster {
 	need.Program(t, "ip", "nsenter", "nft")
-	nets := netns.Bridge(t, cmp.Or(cfg.Nodes, Nodes))
+	var nets []netns.Namespace
+	if members := cmp.Or(cfg.Nodes, Nodes); cfg.Workers == 0 {
+		nets = netns.Bridge(t, members)
+	} else {
+		nets = slices.Repeat(netns.Bridge(t, 0), 1+members+cfg.Workers)
+	}
 	c := &Cluster{
 		T: t, Nets: nets, bin: cfg.Bin, scale: cfg.Scale, flags: cfg.Flags, replicas: cmp.Or(cfg.Replicas, 3),
-		daemons: make([]*exec.Cmd, len(nets)),
+		workers: cfg.Workers, daemons: make([]*exec.Cmd, len(nets)),
 	}
 	dir, err := os.MkdirTemp("", "dc-daemons-")
 	c.must(err)
@@ -111,8 +121,8 @@ func (cfg Config) Start(t *testing.T) *Cluster {
 	return c
 }
 
-// Size returns the number of nodes.
-func (c *Cluster) Size() int { return len(c.Nets) - 1 }
+// Size returns the number of full members.
+func (c *Cluster) Size() int { return len(c.Nets) - 1 - c.workers }
 
 func (c *Cluster) must(err error) {
 	c.T.Helper()
@@ -135,6 +145,13 @@ func (c *Cluster) path(node int, names ...string) string {
 
 // add makes a node with a command of dcd, and starts it.
 func (c *Cluster) add(node int, command string) {
+	c.addMachine(node)
+	c.must(c.makeNode(node, command))
+	c.start(node)
+}
+
+// addMachine gives a node its disk, and sees to it that its daemon stops after the test.
+func (c *Cluster) addMachine(node int) {
 	mount := Mount(c.Dir, node)
 	c.must(os.MkdirAll(mount, 0o755))
 	c.must(os.Mkdir(c.path(node, "disk"), 0o755))
@@ -146,9 +163,20 @@ func (c *Cluster) add(node int, command string) {
 		_ = syscall.Unmount(c.path(node, "disk"), syscall.MNT_DETACH)
 	})
 	evidence.Watch(c.T)
-	c.Nets[node].Sh("%s/dcd %s --dir %s --listen %s:%d --name n%d --mount %s",
-		c.bin, command, StateDir(c.Dir, node), netns.Address(node), port, node, mount)
-	c.start(node)
+}
+
+// makeNode runs a command of dcd that fills a node's directory. It may be called concurrently.
+func (c *Cluster) makeNode(node int, command string) error {
+	address := fmt.Sprint(netns.Address(node), ":", port)
+	if c.workers > 0 {
+		address = fmt.Sprint("127.0.0.1:", port+node)
+	}
+	script := fmt.Sprintf("%s/dcd %s --dir %s --listen %s --name n%d --mount %s",
+		c.bin, command, StateDir(c.Dir, node), address, node, Mount(c.Dir, node))
+	if out, err := c.Nets[node].Command("sh", "-c", script).CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w\n%s", script, err, out)
+	}
+	return nil
 }
 
 // Restore stops all daemons, and makes node 0, a cluster of its own, from a backup. It does not wait for the mount.
@@ -168,7 +196,11 @@ func (c *Cluster) start(node int) {
 	log, err := os.OpenFile(c.path(node, "log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
 	c.must(err)
 	defer log.Close()
-	daemon := c.Nets[node].Command(c.bin+"/dcd", "run", "--reserve", reserve, "--dir", StateDir(c.Dir, node))
+	free := reserve
+	if node > c.Size() {
+		free = workerReserve
+	}
+	daemon := c.Nets[node].Command(c.bin+"/dcd", "run", "--reserve", free, "--dir", StateDir(c.Dir, node))
 	if c.flags != nil {
 		daemon.Args = append(daemon.Args, c.flags(node)...)
 	}

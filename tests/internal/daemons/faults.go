@@ -69,6 +69,17 @@ func (c *Cluster) Kill(nodes ...int) (start func()) { return c.end(syscall.SIGKI
 // Stop is [Cluster.Kill] for an orderly and final stop.
 func (c *Cluster) Stop(nodes ...int) (start func()) { return c.end(syscall.SIGINT, nodes) }
 
+// Pause stops daemons with SIGSTOP, until the returned function is called.
+func (c *Cluster) Pause(nodes ...int) (resume func()) {
+	signalAll := func(sig syscall.Signal) {
+		for _, node := range nodes {
+			c.signal(node, sig)
+		}
+	}
+	signalAll(syscall.SIGSTOP)
+	return func() { signalAll(syscall.SIGCONT) }
+}
+
 // FillAll leaves no node space for new files, until the returned function is called.
 func (c *Cluster) FillAll() (free func()) {
 	var undo []func()

@@ -52,7 +52,8 @@ func (t *test) plainPart() part {
 		return core
 	case t.in("tests/script") && t.name == "TestFaults/leader":
 		return tour
-	case t.in("tests/survive", "tests/model", "tests/linear", "tests/upgrade", "tests/same", "tests/age"):
+	case t.in("tests/survive", "tests/model", "tests/linear", "tests/upgrade", "tests/same", "tests/age",
+		"tests/fleet"):
 		return daemons
 	case t.in("tests/etcd") && strings.HasPrefix(t.name, "TestAFullKeySpace"):
 		return keys
