@@ -24,6 +24,7 @@ import (
 )
 
 const (
+	// doctorTimeout is counted from the last node that was examined.
 	doctorTimeout = time.Minute
 	// findingsShown is how many findings of one check are printed. --json has all.
 	findingsShown = 10
@@ -82,10 +83,21 @@ func runDoctor(ctx context.Context, env *Env, _ any, args []string) error {
 }
 
 func examineCluster(ctx context.Context, env *Env) (findings []doctor.Finding, err error) {
-	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
+	connecting, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
-	err = env.withConn(ctx, func(ctx context.Context, cc *grpc.ClientConn) error {
-		nodes, err := examineNodes(ctx, cc)
+	ctx, cancel = context.WithCancel(ctx)
+	defer cancel()
+	overdue := time.AfterFunc(doctorTimeout, cancel)
+	defer func() {
+		if !overdue.Stop() && err != nil {
+			err = dc.Errorf(dc.Unavailable, "doctor", "", "the daemon has not answered for %v", doctorTimeout)
+		}
+	}()
+	err = env.withConn(connecting, func(_ context.Context, cc *grpc.ClientConn) error {
+		nodes, err := examineNodes(ctx, cc, func(examined int) {
+			overdue.Reset(doctorTimeout)
+			env.showLine(fmt.Sprintf("examining the nodes... %d", examined))
+		})
 		if err != nil {
 			return err
 		}
@@ -112,12 +124,15 @@ func examineCluster(ctx context.Context, env *Env) (findings []doctor.Finding, e
 	return findings, err
 }
 
-func examineNodes(ctx context.Context, cc *grpc.ClientConn) (nodes []*doctorpb.Facts, err error) {
+func examineNodes(
+	ctx context.Context, cc *grpc.ClientConn, progress func(examined int),
+) (nodes []*doctorpb.Facts, err error) {
 	stream, err := doctorpb.NewDoctorClient(cc).ExamineAll(ctx, &doctorpb.ExamineRequest{})
 	for err == nil {
 		var facts *doctorpb.Facts
 		if facts, err = stream.Recv(); err == nil {
 			nodes = append(nodes, facts)
+			progress(len(nodes))
 		}
 	}
 	if err == io.EOF {

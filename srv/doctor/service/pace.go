@@ -16,36 +16,58 @@ import (
 	"missingos/srv/tree"
 )
 
-// What an examination costs is its TLS handshakes. So nodes are examined in waves, and each makes few of them. See
-// docs/design/cluster.md#examining-the-nodes.
+// An examination costs each node a trial container and TLS handshakes with its peers. So nodes are examined in waves,
+// and each makes few handshakes. See docs/design/cluster.md#examining-the-nodes.
 const (
 	// A wave has minWave nodes, or more if there would be more than maxWaves.
 	minWave, maxWaves = 16, 16
 	// wavesTimeout is when the last wave begins at the latest. With that wave and its relays it fits into the minute
-	// that dcctl waits, in every release.
+	// that dcctl of 0.15 waits.
 	wavesTimeout = 24 * time.Second
+	// More than minCrowdedWave daemons on one machine compete for its processors. Waves are then smaller, and each
+	// has crowdedShare.
+	minCrowdedWave, maxCrowdedWaves = 4, 64
+	crowdedShare                    = nodeTimeout
 	// knockTimeout leaves time to repeat a lost packet. With peerTimeout it fits into nodeTimeout.
 	knockTimeout = 1500 * time.Millisecond
 )
 
+// planWaves divides the nodes, and says how long after one wave the next begins at the latest.
+func planWaves(nodes []tree.Member) (waves [][]tree.Member, share time.Duration) {
+	divide := func(least, most int) [][]tree.Member {
+		return slices.Collect(slices.Chunk(nodes, max(least, (len(nodes)+most-1)/most)))
+	}
+	onHost := map[string]int{}
+	for _, n := range nodes {
+		host, _, _ := net.SplitHostPort(n.Address)
+		if net.ParseIP(host).IsLoopback() {
+			host = "localhost"
+		}
+		if onHost[host]++; host != "" && onHost[host] > minCrowdedWave {
+			return divide(minCrowdedWave, maxCrowdedWaves), crowdedShare
+		}
+	}
+	waves = divide(minWave, maxWaves)
+	return waves, wavesTimeout / time.Duration(max(1, len(waves)-1))
+}
+
 // inWaves calls examine for a few nodes at a time, and returns when all calls have. A wave is followed by a rest as
-// long as itself. One that outlasts its share of wavesTimeout is not waited for, since a single silent node makes most
-// waves slow.
+// long as itself. One that outlasts its share is not waited for, since a single silent node makes most waves slow.
 func inWaves(ctx context.Context, nodes []tree.Member, examine func(wave []tree.Member)) {
 	var running sync.WaitGroup
 	defer running.Wait()
-	waves := slices.Collect(slices.Chunk(nodes, max(minWave, (len(nodes)+maxWaves-1)/maxWaves)))
+	waves, share := planWaves(nodes)
 	for i, wave := range waves {
 		began, done := time.Now(), make(chan struct{})
 		running.Go(func() { examine(wave); close(done) })
 		if i == len(waves)-1 {
 			return
 		}
-		share, cancel := context.WithTimeout(ctx, wavesTimeout/time.Duration(len(waves)-1))
+		turn, cancel := context.WithTimeout(ctx, share)
 		select {
 		case <-done:
-			retry.Sleep(share, time.Since(began))
-		case <-share.Done():
+			retry.Sleep(turn, time.Since(began))
+		case <-turn.Done():
 		}
 		cancel()
 		if ctx.Err() != nil {
@@ -54,35 +76,20 @@ func inWaves(ctx context.Context, nodes []tree.Member, examine func(wave []tree.
 	}
 }
 
-// examineNodes returns the facts of the nodes that have answered and then of the others, each in the order of nodes.
-func (s *Service) examineNodes(ctx context.Context, nodes []tree.Member) (all []*doctorpb.Facts) {
-	var mu sync.Mutex // guards facts
-	facts := map[dc.NodeID]*doctorpb.Facts{}
-	inWaves(ctx, nodes, func(wave []tree.Member) {
-		answers, missing := tree.Gather[doctorpb.Facts](ctx, s.Env.Fanout, tree.Call{
-			Method: doctorpb.Node_Examine_FullMethodName, Request: &doctorpb.ExamineRequest{}, Nodes: wave,
-			Timeout: nodeTimeout, Relayed: len(nodes) > tree.MaxDirect,
-		})
-		mu.Lock()
-		defer mu.Unlock()
-		for _, a := range answers {
-			facts[a.Node.ID] = a.Reply
-		}
-		for _, m := range missing {
-			facts[m.Node.ID] = &doctorpb.Facts{
-				Node: m.Node.Name, NoAnswer: m.Err.Error(), TooOld: errors.Is(m.Err, dc.Unsupported),
-			}
-		}
+// examineWave returns the facts of the nodes that have answered, and then of the others.
+func (s *Service) examineWave(ctx context.Context, wave []tree.Member, relayed bool) (all []*doctorpb.Facts) {
+	answers, missing := tree.Gather[doctorpb.Facts](ctx, s.Env.Fanout, tree.Call{
+		Method: doctorpb.Node_Examine_FullMethodName, Request: &doctorpb.ExamineRequest{}, Nodes: wave,
+		Timeout: nodeTimeout, Relayed: relayed,
 	})
-	var silent []*doctorpb.Facts
-	for _, n := range nodes {
-		if f := facts[n.ID]; f.GetNoAnswer() != "" {
-			silent = append(silent, f)
-		} else if f != nil { // or ctx has ended
-			all = append(all, f)
-		}
+	for _, a := range answers {
+		all = append(all, a.Reply)
 	}
-	return append(all, silent...)
+	for _, m := range missing {
+		all = append(all,
+			&doctorpb.Facts{Node: m.Node.Name, NoAnswer: m.Err.Error(), TooOld: errors.Is(m.Err, dc.Unsupported)})
+	}
+	return all
 }
 
 // tryPeers returns the peers that this node cannot reach. It calls those of called, and only knocks at the others. If

@@ -94,8 +94,8 @@ func TestFewNodesAreExaminedAtOnce(t *testing.T) {
 		if c.worst > minWave || len(c.called) != size || len(out.facts) != size {
 			t.Fatalf("%d at once, %d in all, and %d reported", c.worst, len(c.called), len(out.facts))
 		}
-		if last := out.facts[size-1]; last.Node != "n7" || last.NoAnswer == "" || out.facts[silent-1].Node != "n8" {
-			t.Errorf("the last is %v, and the seventh %v", last, out.facts[silent-1])
+		if last := out.facts[minWave-1]; last.Node != "n7" || last.NoAnswer == "" {
+			t.Errorf("the last of the first wave is %v", last)
 		}
 	})
 }
@@ -122,6 +122,26 @@ func TestWavesRestAndEndInTimeAtAnySize(t *testing.T) {
 				t.Errorf("%d of %d nodes in waves of %v take %v, want %v", examined.Load(), c.size, c.each, took, c.want)
 			}
 		})
+	}
+}
+
+func TestDaemonsThatShareAMachineAreExaminedInSmallWaves(t *testing.T) {
+	for _, c := range []struct {
+		address    string
+		size, want int
+	}{
+		{"10.0.0.%d:7770", 200, minWave},
+		{"10.0.0.1:%d", 200, minCrowdedWave},
+		{"127.0.0.%d:7770", 200, minCrowdedWave},
+		{"nat.example:%d", 6400, 6400 / maxCrowdedWaves},
+	} {
+		nodes := make([]tree.Member, c.size)
+		for i := range nodes {
+			nodes[i].Address = fmt.Sprintf(c.address, i+1)
+		}
+		if waves, _ := planWaves(nodes); len(waves[0]) != c.want {
+			t.Errorf("%d nodes at %s come in waves of %d, want %d", c.size, c.address, len(waves[0]), c.want)
+		}
 	}
 }
 

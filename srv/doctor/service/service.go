@@ -69,12 +69,21 @@ func (s *Service) ExamineAll(_ *doctorpb.ExamineRequest, out doctorpb.Doctor_Exa
 	if self, _ := s.Env.Directory.Member(s.Env.Node); s.Env.Worker { // others would refuse it
 		nodes = []tree.Member{self}
 	}
-	for _, facts := range s.examineNodes(out.Context(), nodes) {
-		if err := out.Send(facts); err != nil {
-			return err
+	ctx, fail := context.WithCancelCause(out.Context())
+	defer fail(nil)
+	examined := make(chan []*doctorpb.Facts)
+	go func() {
+		defer close(examined)
+		inWaves(ctx, nodes, func(wave []tree.Member) { examined <- s.examineWave(ctx, wave, len(nodes) > tree.MaxDirect) })
+	}()
+	for wave := range examined {
+		for _, facts := range wave {
+			if err := out.Send(facts); err != nil {
+				fail(err)
+			}
 		}
 	}
-	return out.Context().Err()
+	return context.Cause(ctx)
 }
 
 // Alerts implements doctorpb.DoctorServer. Every local user may call it, and gets what the file would show.
