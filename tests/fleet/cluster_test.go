@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -63,6 +64,11 @@ func (f *fleet) sh(script string, args ...string) string {
 	out, err := f.Sh(script, args...)
 	f.must(err)
 	return out
+}
+
+// dcctl prepares a command whose time grows with the fleet. It has no deadline but its own, for each node.
+func (f *fleet) dcctl(args ...string) *exec.Cmd {
+	return exec.Command(f.Program("dcctl"), append([]string{"--dir", f.stateDir(1)}, args...)...)
 }
 
 func (f *fleet) stateDir(node int) string { return daemons.StateDir(f.Dir, node) }

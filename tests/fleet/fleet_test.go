@@ -19,7 +19,7 @@ import (
 )
 
 var (
-	nodes   = flag.Int("nodes", 20, "the number of daemons; from 17 on, doctor examines them in several waves")
+	nodes   = flag.Int("nodes", 20, "the number of daemons; from 18 on, doctor calls only some of the peers")
 	without = flag.String("without", "", "the parts to leave out, of doctor, rolling, killed and paused")
 )
 
@@ -84,10 +84,10 @@ func (f *fleet) work() {
 func (f *fleet) examine() {
 	const lost = "quorum lost"
 	before := f.logged(lost)
-	var out string
-	f.whileWriting(func() { out, _ = f.Dcctl(1, "doctor", "--json") }) // disks in memory make it exit with 3
+	var out []byte
+	f.whileWriting(func() { out, _ = f.dcctl("doctor", "--json").Output() }) // disks in memory make it exit with 3
 	var report struct{ Findings []doctor.Finding }
-	f.must(json.Unmarshal([]byte(out), &report))
+	f.must(json.Unmarshal(out, &report))
 	for _, check := range []string{"nodes", "network", "firewall", "quorum"} {
 		found := slices.DeleteFunc(slices.Clone(report.Findings), func(d doctor.Finding) bool { return d.Check != check })
 		if len(found) != 1 || found[0].Level != doctor.OK {
@@ -103,9 +103,7 @@ func (f *fleet) examine() {
 func (f *fleet) restartAll() {
 	const restarting = "msg=restarting"
 	f.whileWriting(func() {
-		// The whole has no deadline, since the command has one for each node.
-		cmd := f.Nets[1].Command(f.Program("dcctl"), "--dir", f.stateDir(1), "node", "restart", "--rolling")
-		if out, err := cmd.CombinedOutput(); err != nil {
+		if out, err := f.dcctl("node", "restart", "--rolling").CombinedOutput(); err != nil {
 			f.T.Errorf("%v:\n%s", err, out[max(0, len(out)-2000):])
 		}
 	})
