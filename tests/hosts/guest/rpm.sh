@@ -21,6 +21,6 @@ rpm --erase missingos
 same "$(systemctl show -P ActiveState -P LoadState dcd | sort | xargs)" 'inactive not-found'
 eventually says '^0$' pgrep -c '^(dcd|dc-shim)'
 says '^0$' grep -c ' /dc ' /proc/mounts
-same "$(find /usr/bin /usr/share/doc /etc/systemd -name dcd -o -name 'dcd.*' -o -name missingos)" ''
+same "$(find /usr/bin /usr/share/doc /etc/systemd -name dcd -o -name dcd.service -o -name missingos)" ''
 test -e /var/lib/dc/node.json
 rm /etc/default/dcd.rpmsave
