@@ -14,7 +14,8 @@ serve stays "image: $IMAGE" true
 daemon=$(systemctl show -P MainPID dcd)
 echo '# mine' >>/etc/default/dcd
 says 'still runs the earlier binary' rpm --reinstall --nodeps /opt/hosts/missingos.rpm
-same "$(systemctl show -P MainPID dcd) $(systemctl is-enabled dcd) $(tail -n 1 /etc/default/dcd)" "$daemon enabled # mine"
+same "$(systemctl show -P MainPID dcd) $(systemctl is-enabled dcd)" "$daemon enabled"
+same "$(tail -n 1 /etc/default/dcd)" '# mine'
 inside stays true
 
 rpm --erase missingos
