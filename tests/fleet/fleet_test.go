@@ -66,7 +66,7 @@ func (f *fleet) work() {
 	f.sh(`mkdir -p data/$1/nodes kv/$1 topics/$1; echo 0 >data/$1/count; printf %s "$2" >jobs/new`,
 		round, strings.ReplaceAll(string(script), "ROUND", round))
 	if got := f.sh("cat jobs/$1/wait", round); got != "succeeded\n" {
-		f.T.Fatalf("the job has %s%s", got, f.sh("cat jobs/$1/{status,why,log}", round))
+		f.T.Fatalf("the job has %s%s", got, f.sh("cat jobs/$1/{status,why}; head -20 jobs/$1/log", round))
 	}
 	for _, read := range []string{
 		"cat data/$1/nodes/*", "cat kv/$1/*", "cat data/$1/lines", "cat topics/$1/log", "cut -d' ' -f2- jobs/$1/log",
