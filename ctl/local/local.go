@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"missingos/ctl/internal/mounted"
 	"missingos/srv/dc/retry"
 )
 
@@ -298,9 +299,19 @@ func (c *Cluster) waitReady(ctx context.Context) error {
 	return nil
 }
 
-// waitMount waits until node n's mount answers with the help of a quorum.
+// waitMount waits until node n's mount answers with the help of a quorum, and the node has started.
 func (c *Cluster) waitMount(ctx context.Context, n int) error {
-	return c.waitFile(ctx, n, ".dc/stat", startTimeout)
+	if err := c.waitFile(ctx, n, ".dc/stat", startTimeout); err != nil {
+		return err
+	}
+	return c.waitStarted(ctx, n)
+}
+
+// waitStarted waits for the rest of a node's start, in which it tries what it can offer to tasks.
+func (c *Cluster) waitStarted(ctx context.Context, n int) error {
+	return c.poll(ctx, startTimeout, n, func(context.Context) (string, bool) {
+		return "it is still starting", !mounted.Starting(c.NodeDir(n))
+	})
 }
 
 // waitFile waits until a file of node n's mount answers. It looks in a goroutine, because a dead mount may hang it.

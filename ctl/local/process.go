@@ -183,8 +183,10 @@ func (c *Cluster) Start(ctx context.Context, n int) error {
 	if err != nil && ctx.Err() == nil && c.running(n) {
 		c.say("node %d is running, but has no quorum yet", n)
 		return nil
+	} else if err != nil {
+		return err
 	}
-	return err
+	return c.waitStarted(ctx, n)
 }
 
 func (c *Cluster) waitGone(ctx context.Context, n int) error {

@@ -101,6 +101,7 @@ type Driver struct {
 
 	appArmorProfile     string      // of images; "" for none
 	needsNestingProfile atomic.Bool // see tryNesting
+	metSurvivors        bool        // tasks of an earlier daemon were running at the start
 
 	ownV1       map[string]string // the daemon's cgroups, by controller
 	extensions  []Extension
@@ -156,7 +157,7 @@ func New(cfg Config) (_ *Driver, err error) {
 		images: image.NewStore(filepath.Join(cfg.Dir, imagesDir)), live: map[string]*Process{},
 	}
 	d.life, d.end = context.WithCancel(context.Background())
-	d.closing = d.life.Done()
+	d.closing, d.trials.results = d.life.Done(), map[ability]trialResult{}
 	d.accounts.renewed, d.accounts.written = make(chan struct{}, 1), map[string]writtenAccounts{}
 	d.devices = devices.NewInventory(cfg.CDIDirs, cfg.Log)
 	d.accounts.asked = map[uint32]uint64{}
@@ -207,7 +208,7 @@ func (d *Driver) findRuntime() []string {
 // Boot names this boot of the machine.
 func (d *Driver) Boot() string { return d.boot }
 
-// Labels say what it can run; see also [Driver.Tried]. It begins the trials that are due, and does not block.
+// Labels say what it can run; see also [Driver.BeginTrials]. It begins the trials that are due, and does not block.
 func (d *Driver) Labels() map[string]string {
 	d.beginTrials(false)
 	sandbox := d.sandbox && d.lastFault(sandboxes) == ""

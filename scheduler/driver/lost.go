@@ -41,6 +41,7 @@ func (d *Driver) meetSurvivors() {
 		if !p.findShim() {
 			continue
 		}
+		d.metSurvivors = true
 		switch {
 		case p.load() != nil:
 		case p.lost() != "":

@@ -1,6 +1,7 @@
 package driver
 
 import (
+	"context"
 	"strings"
 
 	"missingos/scheduler/jobspec"
@@ -10,11 +11,12 @@ import (
 func (d *Driver) nests() bool { return d.cfg.NestedContainers && d.sandbox }
 
 // allowNesting follows contain, which settles the task's ids (docs/design/containment.md#nested-containers).
-func (p *Process) allowNesting() {
+func (p *Process) allowNesting(ctx context.Context) {
 	if !p.Sandbox || p.Task().Spec.Image != "" {
 		return
 	}
-	if p.Nested = p.driver.nests() && !p.IsHostRoot(); p.Nested {
+	if p.Nested = p.driver.nests() && !p.IsHostRoot(); p.Nested && hasAppArmor() {
+		p.driver.awaitFirstTrials(ctx) // they find out whether it needs the profile
 		p.NestingProfile = p.driver.nestingProfile()
 	}
 	if warning := p.nestingWarning(); warning != "" {

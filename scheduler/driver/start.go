@@ -154,7 +154,7 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 		p.contain(ctx)); err != nil {
 		return err
 	}
-	p.allowNesting()
+	p.allowNesting(ctx)
 	if p.Sandbox && s.Image == "" {
 		p.FollowMounts = d.followed()
 	}

@@ -14,6 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/scheduler/driver/internal/mounter"
+	"missingos/srv/dc/chans"
+	"missingos/srv/dc/retry"
 )
 
 // A node offers only what it has tried (docs/design/packaging.md#trials). This file has when each ability is tried, and
@@ -22,9 +24,12 @@ import (
 const (
 	// trialEvery is how often the programs are checked for an update, and a trial that has not passed is repeated.
 	trialEvery = time.Minute
-	// firstTrialsWait is how long a node that starts delays its first offer for the trials. With running tasks it is
-	// less, since their lease is running out.
-	firstTrialsWait, firstTrialsWaitWithTasks = 3 * time.Second, time.Second
+	// trialPause separates the two tries of one that fails.
+	trialPause = 250 * time.Millisecond
+	// firstTrialsWait is the longest that the trials delay a node's start. Those that hang say nothing.
+	firstTrialsWait = 15 * time.Second
+	// resultsFile, in trialDir, has the faults that the last daemon has found.
+	resultsFile = "results"
 )
 
 // An ability is what a trial is about. Its value is how the log and the doctor name that trial.
@@ -76,10 +81,9 @@ func diskFiles() []string {
 // trials is the state of a node's trials. They run in rounds, one at a time.
 type trials struct {
 	mu      sync.Mutex
-	began   time.Time // of the first round
 	due     time.Time
 	running chan struct{} // closed at the end of a round; nil between rounds
-	settled bool          // the first round has ended
+	settled chan struct{} // closed when the first round has ended
 	closed  bool
 	results map[ability]trialResult
 }
@@ -91,27 +95,57 @@ type trialResult struct {
 	err    error
 }
 
-// Tried tells whether the first trials have ended, so that [Driver.Labels] can be believed. Until then the node must
-// take no new task. It blocks for at most the node's first seconds.
-func (d *Driver) Tried() bool {
-	running := d.beginTrials(false)
-	t := &d.trials
-	t.mu.Lock()
-	began, settled := t.began, t.settled
-	t.mu.Unlock()
-	if settled || running == nil || time.Since(began) > trialTimeout { // one that hangs says nothing
-		return true
+// lastTrials is resultsFile. It has an entry, which may be empty, for each trial that was made.
+type lastTrials struct {
+	Boot   string
+	Faults map[ability]string
+}
+
+// BeginTrials comes before Recover, and returns when [Driver.Labels] can be believed. After a restart that is at once:
+// what the last daemon has found in this boot holds until the trials have run again. It never waits while the lease of
+// a running task is running out.
+func (d *Driver) BeginTrials() {
+	var saved lastTrials
+	if readJSON(filepath.Join(d.cfg.Dir, trialDir, resultsFile), &saved) != nil || saved.Boot != d.boot {
+		saved = lastTrials{}
 	}
-	wait := firstTrialsWait
-	if len(d.processes()) > 0 {
-		wait = firstTrialsWaitWithTasks
+	known := true
+	for _, one := range d.allTrials() {
+		if one.applies() {
+			fault, tried := saved.Faults[one.of]
+			known = known && tried
+			d.setTrialResult(one.of, trialResult{fault: fault})
+		}
+	}
+	d.beginTrials(true)
+	if !known && !d.metSurvivors {
+		d.awaitFirstTrials(d.life)
+	}
+}
+
+// awaitFirstTrials does not wait if none has begun.
+func (d *Driver) awaitFirstTrials(ctx context.Context) {
+	d.trials.mu.Lock()
+	settled := d.trials.settled
+	d.trials.mu.Unlock()
+	if settled == nil {
+		return
 	}
 	select {
-	case <-running:
-		return true
-	case <-time.After(time.Until(began.Add(wait))):
-		return false
+	case <-settled:
+	case <-ctx.Done():
+	case <-time.After(firstTrialsWait):
 	}
+}
+
+func (d *Driver) saveTrials() {
+	saved := lastTrials{Boot: d.boot, Faults: map[ability]string{}}
+	for _, one := range d.allTrials() {
+		if r := d.trialResult(one.of); r.passed != "" || r.fault != "" {
+			saved.Faults[one.of] = r.fault
+		}
+	}
+	_ = writeJSON(filepath.Join(d.cfg.Dir, trialDir, resultsFile), saved) // or the next daemon waits for its own
 }
 
 // awaitTrials repeats those that have not passed, and waits for them until ctx ends.
@@ -132,50 +166,62 @@ func (d *Driver) beginTrials(now bool) <-chan struct{} {
 	if t.closed || t.running != nil || !now && time.Now().Before(t.due) {
 		return t.running
 	}
-	if t.began.IsZero() {
-		t.began, t.results = time.Now(), map[ability]trialResult{}
-	}
 	t.running = make(chan struct{})
+	if t.settled == nil {
+		t.settled = t.running
+	}
 	d.follows.Go(func() {
+		made := false
 		for _, one := range d.allTrials() {
-			d.runTrial(one)
+			made = d.runTrial(one) || made
+		}
+		if made && d.life.Err() == nil {
+			d.saveTrials()
 		}
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		close(t.running)
-		t.running, t.settled, t.due = nil, true, time.Now().Add(trialEvery)
+		t.running, t.due = nil, time.Now().Add(trialEvery)
 	})
 	return t.running
 }
 
-// runTrial does nothing if the trial has passed with the present files.
-func (d *Driver) runTrial(one trial) {
-	was, now := d.trialResult(one.of), trialResult{}
-	if one.applies() {
-		versions := versionsOf(append([]string{d.cfg.Shim[0]}, one.files()...))
-		if versions == was.passed {
-			return
-		}
-		if now.fault, now.err = one.run(); now.fault != "" { // a single failure must not stop the tasks of system jobs
-			now.fault, now.err = one.run()
-		}
-		switch {
-		case d.life.Err() != nil:
-			return
-		case now.err != nil:
-			if now.fault = was.fault; was.err == nil {
-				d.cfg.Log.Warn("cannot make a trial", "of", one.of, "err", now.err)
-			}
-		case now.fault == "":
-			d.cfg.Log.Info("a trial " + string(one.of) + " has run")
-			now.passed = versions
-		case was.fault == "":
-			d.cfg.Log.Error("a trial "+string(one.of)+" has failed, so the node offers none", "err", now.fault)
-		}
+// runTrial tells whether it has made the trial. It does not if that has passed with the present files.
+func (d *Driver) runTrial(one trial) (made bool) {
+	if !one.applies() {
+		d.setTrialResult(one.of, trialResult{})
+		return false
 	}
+	was, versions := d.trialResult(one.of), versionsOf(append([]string{d.cfg.Shim[0]}, one.files()...))
+	if versions == was.passed || d.life.Err() != nil {
+		return false
+	}
+	var now trialResult
+	now.fault, now.err = one.run()
+	if now.fault != "" && retry.Sleep(d.life, trialPause) { // a single failure must not stop the tasks of system jobs
+		now.fault, now.err = one.run()
+	}
+	switch {
+	case d.life.Err() != nil:
+		return false
+	case now.err != nil:
+		if now.fault = was.fault; was.err == nil {
+			d.cfg.Log.Warn("cannot make a trial", "of", one.of, "err", now.err)
+		}
+	case now.fault == "":
+		d.cfg.Log.Info("a trial " + string(one.of) + " has run")
+		now.passed = versions
+	case was.fault == "":
+		d.cfg.Log.Error("a trial "+string(one.of)+" has failed, so the node offers none", "err", now.fault)
+	}
+	d.setTrialResult(one.of, now)
+	return true
+}
+
+func (d *Driver) setTrialResult(a ability, r trialResult) {
 	d.trials.mu.Lock()
 	defer d.trials.mu.Unlock()
-	d.trials.results[one.of] = now
+	d.trials.results[a] = r
 }
 
 // versionsOf returns a text that changes with any of the files. A sysctl has no useful time, so its value counts.
@@ -237,7 +283,7 @@ func (d *Driver) WhyNoImages(ctx context.Context) string {
 // entry has the form "fault; advice".
 func (d *Driver) TrialGaps() (gaps []string) {
 	d.trials.mu.Lock()
-	if d.sandbox && !d.trials.settled {
+	if settled := d.trials.settled; d.sandbox && settled != nil && !chans.Closed(settled) {
 		gaps = append(gaps, "the node has not ended its first trials; run the doctor again in a minute")
 	}
 	d.trials.mu.Unlock()

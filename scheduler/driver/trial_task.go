@@ -25,6 +25,7 @@ import (
 
 const (
 	trialDir     = "trial"
+	trialTaskDir = trialDir + "/node" // the directory of a trial's driver
 	trialProgram = "/bin/true"
 	trialTimeout = time.Minute
 	trialUser    = 65534 // nobody
@@ -126,10 +127,10 @@ func (d *Driver) tryBuild() (fault string, _ error) {
 
 // try runs a task, and returns why that has failed. An error says nothing about the host.
 func (d *Driver) try(task trialTask) (fault string, _ error) {
-	dir := filepath.Join(d.cfg.Dir, trialDir)
+	dir := filepath.Join(d.cfg.Dir, trialTaskDir)
 	defer os.RemoveAll(dir)
 	err := cmp.Or(d.probeShim(shim.TrialsArgument, "make trials", &d.shimMakesTrials), checkTrialSpace(d.cfg.Dir),
-		os.RemoveAll(dir), os.Mkdir(dir, 0o700))
+		os.RemoveAll(dir), os.MkdirAll(dir, 0o700))
 	if err != nil {
 		return "", err
 	}
@@ -154,7 +155,7 @@ func (d *Driver) try(task trialTask) (fault string, _ error) {
 	defer cancel()
 	fault, err = own.runTrialTask(ctx, task)
 	if err = cmp.Or(ctx.Err(), err); err == nil && fault != "" {
-		err = checkTrialSpace(d.cfg.Dir)
+		err = cmp.Or(shortageIn(fault), checkTrialSpace(d.cfg.Dir))
 	}
 	if err != nil {
 		return "", err
@@ -192,7 +193,7 @@ func (d *Driver) runTrialTask(ctx context.Context, task trialTask) (fault string
 		err = p.openDisk(ctx, volume, &work.Volume{Path: []byte(trialDir)})
 	}
 	if err != nil {
-		return faultOrError(err)
+		return err.Error(), nil
 	}
 	if task.amend != nil {
 		err = task.amend(p)
@@ -201,7 +202,7 @@ func (d *Driver) runTrialTask(ctx context.Context, task trialTask) (fault string
 		return "", err
 	}
 	if err := p.spawn(); err != nil {
-		return faultOrError(err)
+		return err.Error(), nil
 	}
 	p.Order(shim.Order{Deadline: shim.Now() + trialTimeout})
 	defer context.AfterFunc(ctx, p.Abort)()
@@ -218,14 +219,14 @@ func (d *Driver) runTrialTask(ctx context.Context, task trialTask) (fault string
 	}
 }
 
-// faultOrError takes the failure of a start for the host's fault, unless that is a shortage which will pass.
-func faultOrError(err error) (string, error) {
+// shortageIn returns a failure as an error if its cause will pass. Other processes report theirs only as text.
+func shortageIn(failure string) error {
 	for _, shortage := range []unix.Errno{unix.EAGAIN, unix.ENOMEM, unix.EMFILE, unix.ENFILE, unix.EDQUOT} {
-		if errors.Is(err, shortage) {
-			return "", err
+		if strings.Contains(strings.ToLower(failure), shortage.Error()) {
+			return errors.New(failure)
 		}
 	}
-	return err.Error(), nil
+	return nil
 }
 
 // lastWords returns the end of what a task that has ended has printed, on one line.

@@ -28,7 +28,7 @@ func TestARuntimeThatFailsItsTrialTakesTheLabelOfImagesAway(t *testing.T) {
 				r.Fatalf("with %s: got %q and the label %s (%v)", installed[0], why, label(), err)
 			}
 		}
-		if _, err := os.Stat(filepath.Join(r.cfg.Dir, trialDir)); err == nil {
+		if _, err := os.Stat(filepath.Join(r.cfg.Dir, trialTaskDir)); err == nil {
 			r.Error("the trial has left its directory")
 		}
 	})
@@ -63,6 +63,12 @@ func TestANodeWhoseSandboxesFailOffersNothingThatNeedsOne(t *testing.T) {
 			r.Errorf("got %q", gaps)
 		}
 
+		r.restart(func() {})
+		if r.BeginTrials(); r.Labels()[jobspec.SandboxLabel] != "false" {
+			r.Error("the next daemon offers sandboxes before it has tried one")
+		}
+		r.tried()
+
 		r.cfg.Shim = working
 		labels = r.tried()
 		if labels[jobspec.SandboxLabel] != "true" || labels[jobspec.NestedLabel] != "true" ||
@@ -78,6 +84,22 @@ func TestATrialThatCannotBeMadeTakesNoLabelAway(t *testing.T) {
 		labels, gaps := r.tried(), r.TrialGaps()
 		if labels[jobspec.SandboxLabel] != "true" || len(gaps) == 0 || !strings.Contains(gaps[0], "could not be made") {
 			r.Errorf("got %v and %q", labels, gaps)
+		}
+	})
+}
+
+func TestAShortageOfProcessesIsNoFaultOfTheHost(t *testing.T) {
+	ways(t, boxed, func(r *rig) {
+		fault, err := r.try(trialTask{spec: plainTrial, owner: trialUser, amend: func(p *Process) error {
+			pids := cmp.Or(p.Group.V1["pids"], p.Group.V2)
+			if set(pids, "pids.max", 1) != nil {
+				r.Skip("this machine cannot limit processes")
+			}
+			p.Command = []string{"/usr/bin/timeout", "9", trialProgram}
+			return nil
+		}})
+		if fault != "" || err == nil {
+			r.Errorf("got the fault %q and the error %v", fault, err)
 		}
 	})
 }

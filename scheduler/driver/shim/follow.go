@@ -1,6 +1,7 @@
 package shim
 
 import (
+	"cmp"
 	"slices"
 	"syscall"
 
@@ -27,10 +28,11 @@ func (b *builder) follow(s *shim) {
 	}
 	cfg := follow.Config{
 		Namespace: firstLinkFD + len(s.disks), Root: root, Dirs: s.FollowMounts, Own: unfollowed(),
-		Needed: []string{s.Hide},
+		Needed: []string{s.Hide, s.Slurm.TreeAlias},
 	}
 	for _, v := range s.Volumes {
-		cfg.Needed = append(cfg.Needed, v.Target)
+		real, _ := resolveTarget(root, v) // this fails in an automount point where nothing is mounted yet
+		cfg.Needed = append(cfg.Needed, cmp.Or(real, v.Target))
 	}
 	b.do("follow", "the host's mounts", func() (err error) { s.forker.follower, err = follow.New(cfg); return err })
 }

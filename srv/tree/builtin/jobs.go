@@ -180,6 +180,7 @@ func (b *set) tasksTree() tree.Tree {
 				leases.Register(r)
 			},
 			Start: func() error {
+				b.tasks.BeginTrials()
 				running = b.startAgent(env)
 				b.dataFS.TasksAdopted()
 				leases.Serve(running)
@@ -207,10 +208,9 @@ func (b *set) startAgent(env *tree.Env) *agent.Agent {
 	return agent.Start(agent.Config{
 		Flush: b.writeback.Flush, Uncommitted: b.dataFS.Uncommitted, Formats: env.Gates(),
 		Offer: func() *work.Node {
-			tried := b.tasks.Tried()
 			self, _ := env.Directory.Member(env.Node)
 			o := machine.Offer(self.Labels, self.Drain)
-			if env.Disk().Shortage != "" || !tried {
+			if env.Disk().Shortage != "" {
 				o.Capacity[work.Slots] = 0 // unlike a drain, this leaves running tasks alone
 			}
 			o.Boot = b.tasks.Boot()

@@ -24,9 +24,11 @@ done
 same "$(run top '' 'echo started')" started
 eventually says '^warning .* /auto/direct, /auto/home, /auto/unit, /other after' findings automounts
 
-setting '"DCD_FOLLOW_MOUNTS=/auto" DCD_NESTED_CONTAINERS=true'
+setting '"DCD_FOLLOW_MOUNTS=/auto,/efi" DCD_NESTED_CONTAINERS=true'
 eventually says 'automounted at /other after' findings automounts
+same "$(cat /efi/name)" unit
 serve user 'user: nobody' true
+same "$(inside user 'cat /efi/name')" unit
 names='cat /auto/home/{ada,multi,multi/inner,link}/name /auto/{direct,unit}/name'
 same "$(inside user "bash -c '$names'" | xargs)" 'ada multi inner bob direct unit'
 says 'Read-only file system' inside user 'touch /auto/home/ada/new'

@@ -110,11 +110,14 @@ func (f *Follower) adopt(root string) error {
 		return err
 	}
 	onHost := map[key]bool{}
+	var automounts []string
 	for _, m := range theirs {
 		onHost[keyOf(m)] = true
+		if m.FSType == autofs.FSType && f.follows(m.Mountpoint) { // the sandbox may have only what is mounted on it
+			automounts = append(automounts, m.Mountpoint)
+		}
 	}
 	ours, err := mounttable.Read()
-	var automounts []string
 	for _, m := range ours {
 		point, inside := strings.CutPrefix(m.Mountpoint, root+"/")
 		m.Mountpoint = "/" + point
