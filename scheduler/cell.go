@@ -318,7 +318,13 @@ func (c *Cell) setJob(is *work.Job, news *News) {
 	}
 }
 
-var notHostOnly = jobspec.Constraint{Label: jobspec.HostOnlyLabel, Op: "!=", Value: "true"}
+// notHostOnly keeps a task off the nodes whose trial of its kind of sandbox has failed.
+func notHostOnly(asHostRoot bool) jobspec.Constraint {
+	if asHostRoot {
+		return jobspec.Constraint{Label: jobspec.HostOnlyLabel, Op: "!=", Value: "true|root"}
+	}
+	return jobspec.Constraint{Label: jobspec.HostOnlyLabel, Op: "!=", Value: "true"}
+}
 
 func newVersion(j *Job, record *work.Version) *Version {
 	s, err := jobspec.ParseKept(record.Spec, record.Sbatch)
@@ -332,7 +338,9 @@ func newVersion(j *Job, record *work.Version) *Version {
 		v.requires = append(v.requires, sandbox)
 	}
 	if !s.Host {
-		v.requires = append(v.requires, notHostOnly)
+		asHostRoot := j.Owner.GetUid() == 0 && !s.ChangesUser(j.Owner, record.ByRoot) && s.Image == "" &&
+			!s.OwnUsers && !record.Delegation.GetContained()
+		v.requires = append(v.requires, notHostOnly(asHostRoot))
 	}
 	if s.ChangesUser(j.Owner, record.ByRoot) { // a worker may speak only for the owner of a job
 		v.requires = append(v.requires, jobspec.Constraint{Label: "role", Op: "!=", Value: "worker"})

@@ -120,7 +120,7 @@ func (r *round) lack(a *ask) string {
 			say(failing.count(), "whose nested containers do not work (see `dcctl doctor`)")
 			continue
 		}
-		if x == notHostOnly {
+		if x.Label == jobspec.HostOnlyLabel {
 			say(before-left.count(), "whose sandboxes do not work (see `dcctl doctor`)")
 			continue
 		}

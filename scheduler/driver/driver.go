@@ -221,6 +221,8 @@ func (d *Driver) Labels() map[string]string {
 	maps.Copy(labels, d.devices.Catalog().Labels())
 	if d.sandbox && !sandbox {
 		labels[jobspec.HostOnlyLabel] = "true"
+	} else if d.lastFault(rootSandboxes) != "" {
+		labels[jobspec.HostOnlyLabel] = "root"
 	}
 	if d.nests() {
 		labels[jobspec.NestedLabel] = strconv.FormatBool(sandbox && d.lastFault(nesting) == "")

@@ -36,11 +36,12 @@ const (
 type ability string
 
 const (
-	sandboxes ability = "sandbox"
-	images    ability = "container"
-	disks     ability = "disk"
-	nesting   ability = "nested container"
-	builds    ability = "build"
+	sandboxes     ability = "sandbox"
+	rootSandboxes ability = "sandbox of root"
+	images        ability = "container"
+	disks         ability = "disk"
+	nesting       ability = "nested container"
+	builds        ability = "build"
 )
 
 // A trial finds out whether the node has an ability.
@@ -63,13 +64,16 @@ func (d *Driver) allTrials() []trial {
 		return slices.Sorted(maps.Values(programs))
 	}
 	return []trial{
-		{sandboxes, func() bool { return d.sandbox }, func() []string { return nil }, d.trySandbox},
+		{sandboxes, func() bool { return d.sandbox }, noFiles, d.trySandbox},
+		{rootSandboxes, func() bool { return works(sandboxes) }, noFiles, d.tryRootSandbox},
 		{images, func() bool { return works(sandboxes) && d.runtime != nil }, d.runtimeFiles, d.tryRuntime},
 		{disks, hasDisks, diskFiles, d.tryDisk},
 		{nesting, nests, func() []string { return nestingSysctls }, d.tryNesting},
 		{builds, func() bool { return d.nests() && d.lackForBuilds() == "" }, builder, d.tryBuild},
 	}
 }
+
+func noFiles() []string { return nil }
 
 func (d *Driver) runtimeFiles() []string { return d.runtime[:1] }
 
@@ -263,12 +267,6 @@ func (d *Driver) failure(a ability, advice string) string {
 	return "a trial " + string(a) + " has failed: " + strings.ReplaceAll(fault, "; ", ", ") + "; " + advice
 }
 
-// whyNoSandboxes is empty on a node that does not try to make any.
-func (d *Driver) whyNoSandboxes() string {
-	return d.failure(sandboxes, "let the daemon mount and use seccomp, which a container, SELinux or AppArmor can "+
-		"forbid, and read dmesg")
-}
-
 // WhyNoImages tells why this node's sandboxes cannot have images, as "fault; advice", or is empty. It repeats the
 // trials that have not passed, and gives the earlier result if ctx ends first.
 func (d *Driver) WhyNoImages(ctx context.Context) string {
@@ -287,8 +285,13 @@ func (d *Driver) TrialGaps() (gaps []string) {
 		gaps = append(gaps, "the node has not ended its first trials; run the doctor again in a minute")
 	}
 	d.trials.mu.Unlock()
-	if why := d.whyNoSandboxes(); why != "" {
+	const allow = "let the daemon mount and use seccomp, which a container, SELinux or AppArmor can forbid, " +
+		"and read dmesg"
+	if why := d.failure(sandboxes, allow); why != "" {
 		gaps = append(gaps, "only tasks with host: true can run, because "+why)
+	}
+	if why := d.failure(rootSandboxes, allow); why != "" {
+		gaps = append(gaps, "root's tasks without an image cannot have a sandbox, because "+why)
 	}
 	if why := d.whyNoNesting(); why != "" {
 		gaps = append(gaps, "tasks cannot make user namespaces, because "+why)

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/scheduler/driver/internal/disk"
+	"missingos/scheduler/driver/internal/unpacked"
 	"missingos/scheduler/driver/shim"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
@@ -51,6 +52,9 @@ func (d *Driver) trySandbox() (fault string, _ error) {
 	return d.try(trialTask{spec: plainTrial, owner: trialUser})
 }
 
+// tryRootSandbox makes the further mounts that keep the host's root from changing /proc.
+func (d *Driver) tryRootSandbox() (fault string, _ error) { return d.try(trialTask{spec: plainTrial}) }
+
 // tryRuntime runs the host's programs in an image. The runtime gets no cgroup of its own, and for most images no pid
 // namespace. runc has announced that it will refuse that.
 func (d *Driver) tryRuntime() (fault string, _ error) {
@@ -59,6 +63,7 @@ func (d *Driver) tryRuntime() (fault string, _ error) {
 		setUp: func(own *Driver) error {
 			own.cfg.Data = func(context.Context, *work.Owner) fs.FS { return os.DirFS(own.cfg.Dir) }
 			own.runtime, own.appArmorProfile = d.runtime, d.appArmorProfile
+			own.ImageCache().Start(unpacked.Drive{ReserveBytes: 1}) // the image is empty, so it needs no reserve
 			// Without a file in the program's place, the shim would report any failure as a missing command.
 			program := filepath.Join(own.cfg.Dir, "root", trialProgram)
 			return cmp.Or(os.MkdirAll(filepath.Dir(program), 0o755), os.WriteFile(program, nil, 0o755))

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"missingos/scheduler/jobspec"
 	"missingos/tests/need"
 )
@@ -132,4 +134,16 @@ func TestTheAdviceOnNestedContainersFitsTheHost(t *testing.T) {
 			t.Errorf("with %v: got %q", sysctls, got)
 		}
 	}
+}
+
+func TestTheTrialOfAnImageNeedsNoReserve(t *testing.T) {
+	ways(t, inImage, func(r *rig) {
+		small := r.TempDir()
+		r.check(unix.Mount("small", small, "tmpfs", 0, "size=16m"))
+		r.Cleanup(func() { r.check(unix.Unmount(small, unix.MNT_DETACH)) })
+		r.restart(func() { r.cfg.Dir = small })
+		if fault, err := r.tryRuntime(); fault != "" || err != nil {
+			r.Errorf("got the fault %q and the error %v", fault, err)
+		}
+	})
 }

@@ -196,6 +196,7 @@ const (
 )
 
 // HostOnlyLabel is "true" on a node whose sandboxes do not work, so that it can run only tasks with host: true.
+// It is "root" if that holds only for tasks without an image that run as the host's root.
 const HostOnlyLabel = "dc.host-only"
 
 // Requires gives the constraints, with those that other keys imply.
