@@ -1,7 +1,7 @@
 # The doctor finds a firewall that lets only the daemons' port through. The second node is a worker in a namespace.
 . /opt/hosts/guest/second
 firewalld() { if systemctl --quiet is-active firewalld; then firewall-cmd "$@"; fi; }
-trap 'set +e; nft delete table inet wall; remove_second; firewalld --reload' EXIT
+trap 'set +eu; nft delete table inet wall; remove_second; firewalld --reload' EXIT
 firewalld --zone=trusted --add-interface=outer
 join_second
 eventually says '^ok' findings firewall

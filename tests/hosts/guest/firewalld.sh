@@ -1,7 +1,7 @@
 # firewalld's default zone keeps other nodes out until the ports of the manual are open. Its reload disturbs no task.
 same "$(firewall-cmd --state) $(firewall-cmd --get-default-zone)" 'running public'
 . /opt/hosts/guest/second
-trap 'set +e; remove_second; firewall-cmd --permanent --remove-port={7770,61000-65535}/tcp; firewall-cmd --reload' EXIT
+trap 'set +eu; remove_second; firewall-cmd --permanent --remove-port={7770,61000-65535}/tcp; firewall-cmd --reload' EXIT
 says 'no route to host' join_second
 firewall-cmd --add-port=7770/tcp
 join_second

@@ -1,7 +1,10 @@
 # The rpm's scriptlets run. Its daemon outlasts an upgrade, and a removal stops it and keeps the node's data.
+# Debian's policy for SELinux has no domain for scriptlets.
+rpm() { command rpm --noplugins "$@"; }
 echo kept >$WORK/file
 dpkg --purge missingos
-trap 'set +e; rpm --erase missingos; dpkg --install /opt/hosts/missingos.deb; systemctl enable --now dcd' EXIT
+trap 'set +eu; rpm --erase missingos 2>/dev/null
+	dpkg --install /opt/hosts/missingos.deb; systemctl enable --now dcd' EXIT
 # The database of rpm does not know Debian's /bin/sh.
 rpm --install --nodeps /opt/hosts/missingos.rpm >said
 says 'systemctl enable --now dcd' cat said
