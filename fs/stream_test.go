@@ -119,6 +119,23 @@ E`, "first\nResource temporarily unavailable")
 }
 
 // The Go runtime makes every file that epoll takes non-blocking, FUSE files among them, and polls for what never comes.
+// The kernel would keep the pipe locked while the next call waits, so its reader would not get the last line.
+func TestSendfileFromAStreamToAPipeIsRefusedOnEveryKernel(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root sees the calls of others")
+	}
+	f := newFeed()
+	room := newMemory("t")
+	room.extra["tail"] = f.file("t/tail")
+	dir, _ := mount(t, room)
+	f.publish("first")
+	expect(t, dir, `python3 - <<'E'
+import os
+try: print(os.sendfile(os.pipe()[1], os.open("t/tail", os.O_RDONLY), None, 1 << 20))
+except OSError as e: print(e.strerror)
+E`, "Invalid argument")
+}
+
 func TestGoProgramsReadStreams(t *testing.T) {
 	f := newFeed()
 	room := newMemory("t")

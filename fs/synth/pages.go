@@ -3,7 +3,6 @@ package synth
 import (
 	"context"
 	"maps"
-	"sync"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -19,9 +18,6 @@ const (
 	// spliceBytes is the most that copy_file_range(2) reads at a time.
 	spliceBytes = 16 * pageBytes
 )
-
-// splicesDirectly tells whether the kernel is older than 6.5, in which splice(2) is like read(2) with direct I/O.
-var splicesDirectly = sync.OnceValue(func() bool { return !caller.KernelFrom(6, 5) })
 
 // A WholeReader is a [Reader] of a small content that is replaced as a whole. sendfile(2) and its like get one version
 // of it, or EINVAL, upon which programs fall back to read(2). Other files must only grow.
@@ -213,8 +209,8 @@ func (s *Server) showContent(h *fuse.InHeader, content []byte) {
 	}
 }
 
-// isCopy tells whether a READ comes from something other than read(2) that needs care. Since Linux 6.5 all of those
-// fill pages, and so have no lock owner.
+// isCopy tells whether a READ comes from something other than read(2) that needs care. Unless the kernel splices
+// directly, all of those fill pages, and so have no lock owner.
 func (o *open) isCopy(in *fuse.ReadIn) bool {
 	if in.ReadFlags&fuse.READ_LOCKOWNER == 0 {
 		return true

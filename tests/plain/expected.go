@@ -85,7 +85,7 @@ var visibleErrors = []expectation{
 	allow(failed, "ESPIPE: Java seeks in a regular file to learn how much is available",
 		"follow", `queue|stream`, `java-buffered-on`, every),
 	allow(failed, "the file changed as it was read", "busy", every, `gnu-tar`, every),
-	allow(failed, "ESPIPE, as for a pipe", "read", `stream`, `sys-pread|c-whole|java-channel|sftp-get`, every),
+	allow(failed, "ESPIPE, as for a pipe", "read", `stream`, `sys-pread|c-whole|java-(channel|stream)|sftp-get`, every),
 	allow(failed, "an answer keeps only 64 KiB behind its reader", "read", `clone-large`, `gnu-tac`, every),
 	allow(failed, "the tool removes the file or renames another over it",
 		"write", notValues, `java-copy|rsync`, goodInput),
