@@ -54,6 +54,8 @@ var exceptions = []expectation{
 	allow(wrong, "kernel: a private mapping succeeds without a request, and the tool believes its size 0",
 		"read", sizeZero, `uutils-tac`, every),
 	allow(wrong, asOnProc, "read", `unsized|listing|document`, `c-whole|java-channel`, every),
+	allow(wrong, "released rule: a clone file shows the size 0, and Java 21 copies nothing from an offset beyond that",
+		"read", cloneKinds, `java-stream`, every),
 	allow(wrong, "released rule: each open of a clone file is independent, and the tool opens its input again",
 		"read", cloneKinds, `uutils-tail(-c)?`, every),
 	allow(wrong, "released rule: a value is read as of the first read, and the tool takes its size before that",
