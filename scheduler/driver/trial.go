@@ -298,8 +298,8 @@ func (d *Driver) TrialGaps() (gaps []string) {
 	}
 	for _, one := range d.allTrials() {
 		if err := d.trialResult(one.of).err; err != nil {
-			gaps = append(gaps, fmt.Sprintf("a trial %s could not be made, so the node may offer what does not work: %s; "+
-				"remove that cause, and the node tries again within a minute",
+			gaps = append(gaps, fmt.Sprintf("a trial %s could not be made, so the node may offer what does not work: "+
+				"%s; remove that cause, and the node tries again within a minute",
 				one.of, strings.ReplaceAll(err.Error(), "; ", ", ")))
 		}
 	}

@@ -167,7 +167,8 @@ func (r *stepRoot) enterSite(b *builder) {
 		r.namespace, err = os.Readlink(own)
 		return cmp.Or(err, unix.Setns(int(namespace.Fd()), unix.CLONE_NEWNS))
 	})
-	b.mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")                     // or the task would lose its automounts with these
+	// Automounts are shared, so the task would otherwise lose its own when these are unmounted.
+	b.mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")
 	b.mount("dc", "/proc", "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755") // any directory would do
 	b.pivot("/proc")
 	b.mkdir(0o755, "/run", "/run/dc", rootInSite, "/proc", lowerInSite, layersInSite)
