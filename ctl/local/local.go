@@ -310,7 +310,7 @@ func (c *Cluster) waitMount(ctx context.Context, n int) error {
 // waitStarted waits for the rest of a node's start, in which it tries what it can offer to tasks.
 func (c *Cluster) waitStarted(ctx context.Context, n int) error {
 	return c.poll(ctx, startTimeout, n, func(context.Context) (string, bool) {
-		return "it is still starting", !mounted.Starting(c.NodeDir(n))
+		return "it is still starting", !mounted.StartingTrees(c.NodeDir(n))
 	})
 }
 

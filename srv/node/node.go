@@ -119,7 +119,7 @@ func Start(cfg Config) (_ *Node, err error) {
 	if n.id, err = pki.LoadIdentity(cfg.Dir); err != nil {
 		return nil, err
 	}
-	started := markStarting(cfg.Dir)
+	serving, started := markStarting(cfg.Dir)
 	n.closes(closeUsers, "start", func(context.Context) error { started(); return nil })
 	n.log = n.log.With("node", n.id.Node.String())
 	ctx = asDaemon(ctx, n.id.Node)
@@ -131,6 +131,7 @@ func Start(cfg Config) (_ *Node, err error) {
 	if err := n.serve(ctx, lis); err != nil {
 		return n, err
 	}
+	serving()
 	resuming() // not after a failure: what is kept for open files must stay for another daemon
 	n.loops.Go(func() { n.awaitMap(ctx); started() })
 	return n, nil

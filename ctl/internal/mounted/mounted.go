@@ -46,12 +46,17 @@ func Absent(mount string) error {
 }
 
 // Starting tells whether a daemon is starting on dir. It then holds a write lock on a file there (srv/node).
-func Starting(dir string) bool {
+func Starting(dir string) bool { return isStartLocked(dir, 0) }
+
+// StartingTrees is the first part of [Starting], which does not depend on other nodes.
+func StartingTrees(dir string) bool { return isStartLocked(dir, 1) }
+
+func isStartLocked(dir string, fromByte int64) bool {
 	f, err := os.OpenFile(filepath.Join(dir, StartingFile), os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
 		return false
 	}
 	defer f.Close()
-	lock := unix.Flock_t{Type: unix.F_RDLCK} // ignores read locks, which any user can take
+	lock := unix.Flock_t{Type: unix.F_RDLCK, Start: fromByte} // ignores read locks, which any user can take
 	return unix.FcntlFlock(f.Fd(), unix.F_OFD_GETLK, &lock) == nil && lock.Type != unix.F_UNLCK
 }
