@@ -267,6 +267,12 @@ func (s *Store) reserve(op string, h *header, replace bool, r file.Reserve) (*se
 	s.measure()
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.freeLocked(r) < need { // space may have been freed since, as when an image has not fitted
+		s.freeAt = time.Time{}
+		s.mu.Unlock()
+		s.measure()
+		s.mu.Lock()
+	}
 	for {
 		if s.failed != nil {
 			return nil, s.failed

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
@@ -323,6 +324,15 @@ func TestDeleteGivesRoomBack(t *testing.T) {
 	if st := s.Stats(); st.Blocks != 1 {
 		t.Fatalf("%+v", st)
 	}
+}
+
+func TestNoWriteIsRefusedOnAnOldMeasurement(t *testing.T) {
+	s := open(t, Config{Dir: t.TempDir(), ReserveBytes: 1})
+	defer s.Close()
+	s.mu.Lock()
+	s.free, s.freeAt = 0, time.Now().Add(time.Hour) // as if another program had just freed the space
+	s.mu.Unlock()
+	mustPut(t, s, randomBytes(1, 100_000))
 }
 
 func TestFullStoreRefusesAndRecovers(t *testing.T) {
