@@ -32,6 +32,8 @@ const (
 	// silenceTimeout is how long a node may leave a request without a body unacknowledged.
 	silenceTimeout = 3 * time.Second
 
+	maxUnsentBytes = 16 << 10 // in the socket to a task, from which on a write waits
+
 	maxIdle     = 256 // connections to one task
 	idleFor     = 30 * time.Second
 	maxInterims = 8 // responses 1xx before the final one
@@ -94,6 +96,7 @@ func (b *backend) dial(ctx context.Context, client *proxy.Client) (*connection, 
 		socket.Close()
 		return nil, err
 	}
+	limitUnsent(c.raw)
 	c.limit.R = c.stream
 	c.in, c.out = bufio.NewReader(&c.limit), bufio.NewWriter(c.stream)
 	return c, nil
@@ -208,6 +211,14 @@ func limitUnacknowledged(c syscall.RawConn, d time.Duration) (err error) {
 		err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(d.Milliseconds()))
 	})
 	return cmp.Or(closed, err)
+}
+
+// limitUnsent keeps the kernel from taking megabytes for a task that does not read. They would count as the job's
+// memory. Unlike a smaller buffer, this does not limit the bytes that are on their way.
+func limitUnsent(c syscall.RawConn) {
+	_ = c.Control(func(fd uintptr) {
+		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsentBytes)
+	})
 }
 
 // roundTrip takes over the connection. If the request is safe to repeat, it gives up early on a silent node.

@@ -65,6 +65,7 @@ func (s *server) roundTripCall(x *exchange, r *http.Request) (*http.Response, er
 		}
 		if x.messages == nil {
 			x.messages = readMessages(x.request.Body)
+			x.messages.budget = &s.replayBudget
 		}
 		response, untouched, err := h2.roundTrip(x, r, max(s.bodyTimeout, x.route.timeout))
 		if !untouched || sends == maxSends || r.Context().Err() != nil || !x.messages.canReplay() {

@@ -6,8 +6,12 @@ import (
 	"sync"
 )
 
-// maxReplayBytes is how much of a call is kept until the task answers. Beyond it, a refused call is not sent again.
-const maxReplayBytes = 128 << 10
+const (
+	// maxReplayBytes is how much of a call is kept until the task answers. Beyond it, a refused call is not sent again.
+	maxReplayBytes = 128 << 10
+	// Nor is one of over ownReplayBytes for which the rest does not fit into the node's replayBudgetBytes.
+	ownReplayBytes, replayBudgetBytes = 4 << 10, 32 << 20
+)
 
 // messages is the body of a call, which may pause for any time. A goroutine reads it, because net/http reports the end
 // of a call only when closing the body has interrupted its read, and the next attempt still needs the body.
@@ -17,9 +21,11 @@ type messages struct {
 	chunks chan []byte // closed after err is set
 	err    error
 	reader sync.WaitGroup
+	budget *budget // for kept; nil means no limit
 
 	mu        sync.Mutex
 	kept      []byte
+	taken     int // from budget
 	forgotten bool
 }
 
@@ -48,22 +54,38 @@ func (m *messages) end() {
 	close(m.ended)
 	m.body.Close()
 	m.reader.Wait()
+	m.forget()
 }
 
 func (m *messages) keep(chunk []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.forgotten = m.forgotten || len(m.kept)+len(chunk) > maxReplayBytes; m.forgotten {
-		m.kept = nil
-	} else {
-		m.kept = append(m.kept, chunk...)
+	size := len(m.kept) + len(chunk)
+	if m.forgotten || size > maxReplayBytes {
+		m.forgetLocked()
+		return
 	}
+	if needed := size - ownReplayBytes; needed > 0 && m.budget != nil {
+		m.taken += m.budget.take(needed - m.taken)
+		if m.taken < needed {
+			m.forgetLocked()
+			return
+		}
+	}
+	m.kept = append(m.kept, chunk...)
 }
 
 func (m *messages) forget() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.kept, m.forgotten = nil, true
+	m.forgetLocked()
+}
+
+func (m *messages) forgetLocked() {
+	if m.taken > 0 {
+		m.budget.give(m.taken)
+	}
+	m.kept, m.taken, m.forgotten = nil, 0, true
 }
 
 func (m *messages) canReplay() bool {

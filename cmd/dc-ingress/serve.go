@@ -41,9 +41,8 @@ const (
 	drainTimeout, lastTimeout = 20 * time.Second, 10 * time.Second
 	longRequest               = 500 * time.Millisecond
 
-	// A client's connection of HTTP/2 has up to maxStreams requests. The window of each is 1 MiB. With the default for
-	// the connection, which is the same, one body that its task does not read would stop all others. Each
-	// connection can fill its window, so a larger one would let fewer clients use up the job's memory.
+	// A client's connection of HTTP/2 has up to maxStreams requests. The window of each grows to 1 MiB. With the
+	// default for the connection, which is the same, one body that its task does not read would stop all others.
 	maxStreams, connectionWindowBytes = 250, 2 << 20
 
 	// The job's limit is 1 GiB. The heap is small, so collecting less often costs little.
@@ -114,6 +113,8 @@ func (s *server) run(ctx context.Context, fail context.CancelCauseFunc, listener
 		ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout,
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: maxStreams, MaxReceiveBufferPerConnection: connectionWindowBytes,
+			MaxReceiveBufferPerStream: maxWindowBytes,
+			MaxReadFrameSize:          callFrameBytes, // a connection keeps a buffer for its largest frame
 		},
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
 			return context.WithValue(ctx, socketKey{}, c)
@@ -125,6 +126,7 @@ func (s *server) run(ctx context.Context, fail context.CancelCauseFunc, listener
 		if i == 1 {
 			l = tls.NewListener(l, secure)
 		}
+		l = windowedListener{l, &s.windowBudget}
 		go func() { fail(web.Serve(l)) }() // the first cause stays
 	}
 	<-ctx.Done()

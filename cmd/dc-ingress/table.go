@@ -36,6 +36,8 @@ type server struct {
 	draining atomic.Bool
 	unrouted counters
 
+	windowBudget, replayBudget budget
+
 	// Only apply uses these.
 	routes       *proxy.Routes
 	certificates map[string]certificate
@@ -70,6 +72,7 @@ func newServer(o options, log io.Writer) (*server, error) {
 	s := &server{
 		options: o, log: &accessLog{out: log}, routed: make(chan struct{}), bodyTimeout: stallTimeout,
 		connections: make(chan struct{}, MaxConnections), certificates: map[string]certificate{},
+		windowBudget: budget{free: windowBudgetBytes}, replayBudget: budget{free: replayBudgetBytes},
 	}
 	s.table.Store(&table{replaced: make(chan struct{})})
 	s.recent.Store(new(atomic.Int64))
