@@ -101,6 +101,7 @@ func (t *term) run(ctx context.Context) error {
 	wg.Go(func() { t.followRules(ctx) })
 	wg.Go(func() { t.sweepVolumes(ctx) })
 	wg.Go(func() { t.watchSources(ctx) })
+	wg.Go(func() { t.watchNesting(ctx) })
 	wg.Go(func() { t.watchBackups(ctx) })
 	wg.Wait()
 	return context.Cause(ctx)

@@ -31,6 +31,8 @@ type Files struct {
 	Find func(ctx context.Context, path string) (FoundSource, error)
 	// FirstBelow, if set, returns the first of some volumes that lies below top, or nil.
 	FirstBelow func(ctx context.Context, top *work.Volume, volumes []*work.Volume) (*work.Volume, error)
+	// Locate, if set, adds to Above the directories in which each volume lies now. It stops at the first error.
+	Locate func(context.Context, []*work.Volume) error
 	// RaiseFences returns when every data group refuses the tokens below these.
 	RaiseFences func(context.Context, []dc.Fence) error
 	// RollingBack, if set, tells whether a rollback is changing a volume.

@@ -86,6 +86,7 @@ func (b *set) volumeFiles(env *tree.Env) job.Files {
 			return b.findSource(dc.WithPrincipal(ctx, dc.System(env.Node)), path)
 		},
 		FirstBelow: b.files.FirstBelow,
+		Locate:     b.files.LocateVolumes,
 		StatImage: func(ctx context.Context, image file.Ino) (file.Attr, error) {
 			// Asking for access keeps the answer from coming out of the cache.
 			return b.data.Stat(dc.WithPrincipal(ctx, dc.System(env.Node)), image, uint32(file.MayRead))

@@ -220,6 +220,21 @@ func (f Files) FirstBelow(ctx context.Context, top *work.Volume, volumes []*work
 	return f.cfg.Holders.FirstBelow(ctx, top, volumes)
 }
 
+// LocateVolumes adds to Above the directories in which each volume lies now. It stops at the first error.
+func (f Files) LocateVolumes(ctx context.Context, volumes []*work.Volume) error {
+	parents := f.cfg.Node.NewAncestry()
+	for _, v := range volumes {
+		inodes, err := parents.Path(ctx, file.Ino(v.Ino))
+		if err != nil {
+			return dc.Wrap(err, "locate", string(v.Path))
+		}
+		for _, dir := range inodes[1:] {
+			v.Above = append(v.Above, uint64(dir))
+		}
+	}
+	return nil
+}
+
 // RollingBack tells whether any node is rolling back a volume, a part of it, or a directory above it.
 func (f Files) RollingBack(ctx context.Context, v *work.Volume) (bool, error) {
 	return f.cfg.Holders.RollingBack(ctx, v)
