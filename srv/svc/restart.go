@@ -30,39 +30,58 @@ const tellTimeout = time.Second
 // stoppedNodes has the last lists of the nodes whose daemons are restarting. They cannot repeat those to a new leader,
 // so every replica of the jobs group keeps them.
 type stoppedNodes struct {
+	added chan struct{} // has a token when there is a new list
+
 	mu    sync.Mutex
 	lists map[dc.NodeID]stoppedList
+	swept time.Time
 }
 
+// A stoppedList without a request stands for a running daemon, so that a list that is relayed late is ignored.
 type stoppedList struct {
 	request *svcpb.AnnounceRequest
+	serial  int64
 	until   time.Time
 }
 
-func (s *stoppedNodes) note(node dc.NodeID, r *svcpb.AnnounceRequest) {
+// note keeps a node's list for a time, unless it has the same or a later one. It returns the one that it has then.
+func (s *stoppedNodes) note(node dc.NodeID, r *svcpb.AnnounceRequest, lasts time.Duration) stoppedList {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	switch {
-	case s.lists[node].request.GetSerial() > r.Serial:
-	case !r.Restarting:
-		delete(s.lists, node)
-	case s.lists == nil:
-		s.lists = map[dc.NodeID]stoppedList{}
-		fallthrough
-	default:
-		s.dropExpiredLocked()
-		s.lists[node] = stoppedList{r, time.Now().Add(dc.RestartHold)}
+	now := time.Now()
+	if old := s.lists[node]; old.serial >= r.Serial && now.Before(old.until) {
+		return old
 	}
+	if now.Sub(s.swept) > dc.RestartHold {
+		s.dropExpiredLocked()
+	}
+	list := stoppedList{serial: r.Serial, until: now.Add(lasts)}
+	if r.Restarting {
+		list.request = r
+		chans.Wake(s.added)
+	}
+	if s.lists == nil {
+		s.lists = map[dc.NodeID]stoppedList{}
+	}
+	s.lists[node] = list
+	return list
 }
 
 func (s *stoppedNodes) all() map[dc.NodeID]stoppedList {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.dropExpiredLocked()
-	return maps.Clone(s.lists)
+	all := map[dc.NodeID]stoppedList{}
+	for node, list := range s.lists {
+		if list.request != nil {
+			all[node] = list
+		}
+	}
+	return all
 }
 
 func (s *stoppedNodes) dropExpiredLocked() {
+	s.swept = time.Now()
 	maps.DeleteFunc(s.lists, func(_ dc.NodeID, l stoppedList) bool { return time.Now().After(l.until) })
 }
 

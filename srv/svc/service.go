@@ -43,7 +43,9 @@ type Service struct {
 }
 
 // New makes the service.
-func New(cfg Config) *Service { return &Service{cfg: cfg} }
+func New(cfg Config) *Service {
+	return &Service{cfg: cfg, stopped: stoppedNodes{added: make(chan struct{}, 1)}}
+}
 
 // Register adds the gRPC services.
 func (s *Service) Register(r grpc.ServiceRegistrar) {
@@ -155,7 +157,7 @@ func (g registry) Announce(ctx context.Context, r *svcpb.AnnounceRequest) (*svcp
 	if err != nil {
 		return nil, err
 	}
-	g.s.stopped.note(by.Node, r) // first, so that a term which begins meanwhile finds it
+	g.s.stopped.note(by.Node, r, dc.RestartHold) // first, so that a term which begins meanwhile finds it
 	l, err := g.s.admit(ctx, r.Header, slices.ContainsFunc(r.Entries, (*svcpb.Entry).GetFresh))
 	if err != nil {
 		return nil, err

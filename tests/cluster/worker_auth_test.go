@@ -25,6 +25,7 @@ func init() {
 	rows = map[string]workerAccess{}
 	everyMethod(rows, asNode, "dc.v1.Svc", "Watch")
 	everyMethod(rows, asNode, "dc.svc.v1.Registry", "Announce", "Find")
+	everyMethod(rows, closed, "dc.svc.v1.Registry", "Relay")
 	workerSuites["svc"] = workerSuite{rows, checkSvc}
 }
 

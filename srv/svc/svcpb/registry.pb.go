@@ -386,6 +386,118 @@ func (x *FindReply) GetNames() []string {
 	return nil
 }
 
+type RelayRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *dcpb.Header           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"` // whose list it is
+	Entries       []*Entry               `protobuf:"bytes,3,rep,name=entries,proto3" json:"entries,omitempty"`
+	Serial        int64                  `protobuf:"varint,4,opt,name=serial,proto3" json:"serial,omitempty"`
+	LeftMs        int64                  `protobuf:"varint,5,opt,name=left_ms,json=leftMs,proto3" json:"left_ms,omitempty"` // of its dc.RestartHold
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RelayRequest) Reset() {
+	*x = RelayRequest{}
+	mi := &file_registry_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RelayRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RelayRequest) ProtoMessage() {}
+
+func (x *RelayRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_registry_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RelayRequest.ProtoReflect.Descriptor instead.
+func (*RelayRequest) Descriptor() ([]byte, []int) {
+	return file_registry_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *RelayRequest) GetHeader() *dcpb.Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *RelayRequest) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *RelayRequest) GetEntries() []*Entry {
+	if x != nil {
+		return x.Entries
+	}
+	return nil
+}
+
+func (x *RelayRequest) GetSerial() int64 {
+	if x != nil {
+		return x.Serial
+	}
+	return 0
+}
+
+func (x *RelayRequest) GetLeftMs() int64 {
+	if x != nil {
+		return x.LeftMs
+	}
+	return 0
+}
+
+type RelayReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RelayReply) Reset() {
+	*x = RelayReply{}
+	mi := &file_registry_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RelayReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RelayReply) ProtoMessage() {}
+
+func (x *RelayReply) ProtoReflect() protoreflect.Message {
+	mi := &file_registry_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RelayReply.ProtoReflect.Descriptor instead.
+func (*RelayReply) Descriptor() ([]byte, []int) {
+	return file_registry_proto_rawDescGZIP(), []int{7}
+}
+
 var File_registry_proto protoreflect.FileDescriptor
 
 const file_registry_proto_rawDesc = "" +
@@ -417,10 +529,19 @@ const file_registry_proto_rawDesc = "" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\"U\n" +
 	"\tFindReply\x122\n" +
 	"\tendpoints\x18\x01 \x03(\v2\x14.dc.work.v1.EndpointR\tendpoints\x12\x14\n" +
-	"\x05names\x18\x02 \x03(\tR\x05names2\x82\x01\n" +
+	"\x05names\x18\x02 \x03(\tR\x05names\"\xa6\x01\n" +
+	"\fRelayRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\x04R\x04node\x12*\n" +
+	"\aentries\x18\x03 \x03(\v2\x10.dc.svc.v1.EntryR\aentries\x12\x16\n" +
+	"\x06serial\x18\x04 \x01(\x03R\x06serial\x12\x17\n" +
+	"\aleft_ms\x18\x05 \x01(\x03R\x06leftMs\"\f\n" +
+	"\n" +
+	"RelayReply2\xbb\x01\n" +
 	"\bRegistry\x12@\n" +
 	"\bAnnounce\x12\x1a.dc.svc.v1.AnnounceRequest\x1a\x18.dc.svc.v1.AnnounceReply\x124\n" +
-	"\x04Find\x12\x16.dc.svc.v1.FindRequest\x1a\x14.dc.svc.v1.FindReplyB\x19Z\x17missingos/srv/svc/svcpbb\x06proto3"
+	"\x04Find\x12\x16.dc.svc.v1.FindRequest\x1a\x14.dc.svc.v1.FindReply\x127\n" +
+	"\x05Relay\x12\x17.dc.svc.v1.RelayRequest\x1a\x15.dc.svc.v1.RelayReplyB\x19Z\x17missingos/srv/svc/svcpbb\x06proto3"
 
 var (
 	file_registry_proto_rawDescOnce sync.Once
@@ -434,7 +555,7 @@ func file_registry_proto_rawDescGZIP() []byte {
 	return file_registry_proto_rawDescData
 }
 
-var file_registry_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_registry_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_registry_proto_goTypes = []any{
 	(*AnnounceRequest)(nil), // 0: dc.svc.v1.AnnounceRequest
 	(*Entry)(nil),           // 1: dc.svc.v1.Entry
@@ -442,26 +563,32 @@ var file_registry_proto_goTypes = []any{
 	(*Refusal)(nil),         // 3: dc.svc.v1.Refusal
 	(*FindRequest)(nil),     // 4: dc.svc.v1.FindRequest
 	(*FindReply)(nil),       // 5: dc.svc.v1.FindReply
-	(*dcpb.Header)(nil),     // 6: dc.v1.Header
-	(*dcpb.Principal)(nil),  // 7: dc.v1.Principal
-	(*work.Endpoint)(nil),   // 8: dc.work.v1.Endpoint
+	(*RelayRequest)(nil),    // 6: dc.svc.v1.RelayRequest
+	(*RelayReply)(nil),      // 7: dc.svc.v1.RelayReply
+	(*dcpb.Header)(nil),     // 8: dc.v1.Header
+	(*dcpb.Principal)(nil),  // 9: dc.v1.Principal
+	(*work.Endpoint)(nil),   // 10: dc.work.v1.Endpoint
 }
 var file_registry_proto_depIdxs = []int32{
-	6, // 0: dc.svc.v1.AnnounceRequest.header:type_name -> dc.v1.Header
-	1, // 1: dc.svc.v1.AnnounceRequest.entries:type_name -> dc.svc.v1.Entry
-	7, // 2: dc.svc.v1.Entry.by:type_name -> dc.v1.Principal
-	3, // 3: dc.svc.v1.AnnounceReply.refused:type_name -> dc.svc.v1.Refusal
-	6, // 4: dc.svc.v1.FindRequest.header:type_name -> dc.v1.Header
-	8, // 5: dc.svc.v1.FindReply.endpoints:type_name -> dc.work.v1.Endpoint
-	0, // 6: dc.svc.v1.Registry.Announce:input_type -> dc.svc.v1.AnnounceRequest
-	4, // 7: dc.svc.v1.Registry.Find:input_type -> dc.svc.v1.FindRequest
-	2, // 8: dc.svc.v1.Registry.Announce:output_type -> dc.svc.v1.AnnounceReply
-	5, // 9: dc.svc.v1.Registry.Find:output_type -> dc.svc.v1.FindReply
-	8, // [8:10] is the sub-list for method output_type
-	6, // [6:8] is the sub-list for method input_type
-	6, // [6:6] is the sub-list for extension type_name
-	6, // [6:6] is the sub-list for extension extendee
-	0, // [0:6] is the sub-list for field type_name
+	8,  // 0: dc.svc.v1.AnnounceRequest.header:type_name -> dc.v1.Header
+	1,  // 1: dc.svc.v1.AnnounceRequest.entries:type_name -> dc.svc.v1.Entry
+	9,  // 2: dc.svc.v1.Entry.by:type_name -> dc.v1.Principal
+	3,  // 3: dc.svc.v1.AnnounceReply.refused:type_name -> dc.svc.v1.Refusal
+	8,  // 4: dc.svc.v1.FindRequest.header:type_name -> dc.v1.Header
+	10, // 5: dc.svc.v1.FindReply.endpoints:type_name -> dc.work.v1.Endpoint
+	8,  // 6: dc.svc.v1.RelayRequest.header:type_name -> dc.v1.Header
+	1,  // 7: dc.svc.v1.RelayRequest.entries:type_name -> dc.svc.v1.Entry
+	0,  // 8: dc.svc.v1.Registry.Announce:input_type -> dc.svc.v1.AnnounceRequest
+	4,  // 9: dc.svc.v1.Registry.Find:input_type -> dc.svc.v1.FindRequest
+	6,  // 10: dc.svc.v1.Registry.Relay:input_type -> dc.svc.v1.RelayRequest
+	2,  // 11: dc.svc.v1.Registry.Announce:output_type -> dc.svc.v1.AnnounceReply
+	5,  // 12: dc.svc.v1.Registry.Find:output_type -> dc.svc.v1.FindReply
+	7,  // 13: dc.svc.v1.Registry.Relay:output_type -> dc.svc.v1.RelayReply
+	11, // [11:14] is the sub-list for method output_type
+	8,  // [8:11] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_registry_proto_init() }
@@ -475,7 +602,7 @@ func file_registry_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_registry_proto_rawDesc), len(file_registry_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

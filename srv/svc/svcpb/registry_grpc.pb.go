@@ -23,6 +23,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Registry_Announce_FullMethodName = "/dc.svc.v1.Registry/Announce"
 	Registry_Find_FullMethodName     = "/dc.svc.v1.Registry/Find"
+	Registry_Relay_FullMethodName    = "/dc.svc.v1.Registry/Relay"
 )
 
 // RegistryClient is the client API for Registry service.
@@ -35,6 +36,8 @@ type RegistryClient interface {
 	Announce(ctx context.Context, in *AnnounceRequest, opts ...grpc.CallOption) (*AnnounceReply, error)
 	// Find gives the endpoints of a registered name, or a page of the names.
 	Find(ctx context.Context, in *FindRequest, opts ...grpc.CallOption) (*FindReply, error)
+	// Relay gives any replica of the jobs group the last list of a restarting node. It is behind the gate of 0.16.
+	Relay(ctx context.Context, in *RelayRequest, opts ...grpc.CallOption) (*RelayReply, error)
 }
 
 type registryClient struct {
@@ -65,6 +68,16 @@ func (c *registryClient) Find(ctx context.Context, in *FindRequest, opts ...grpc
 	return out, nil
 }
 
+func (c *registryClient) Relay(ctx context.Context, in *RelayRequest, opts ...grpc.CallOption) (*RelayReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RelayReply)
+	err := c.cc.Invoke(ctx, Registry_Relay_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // RegistryServer is the server API for Registry service.
 // All implementations must embed UnimplementedRegistryServer
 // for forward compatibility.
@@ -75,6 +88,8 @@ type RegistryServer interface {
 	Announce(context.Context, *AnnounceRequest) (*AnnounceReply, error)
 	// Find gives the endpoints of a registered name, or a page of the names.
 	Find(context.Context, *FindRequest) (*FindReply, error)
+	// Relay gives any replica of the jobs group the last list of a restarting node. It is behind the gate of 0.16.
+	Relay(context.Context, *RelayRequest) (*RelayReply, error)
 	mustEmbedUnimplementedRegistryServer()
 }
 
@@ -90,6 +105,9 @@ func (UnimplementedRegistryServer) Announce(context.Context, *AnnounceRequest) (
 }
 func (UnimplementedRegistryServer) Find(context.Context, *FindRequest) (*FindReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Find not implemented")
+}
+func (UnimplementedRegistryServer) Relay(context.Context, *RelayRequest) (*RelayReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Relay not implemented")
 }
 func (UnimplementedRegistryServer) mustEmbedUnimplementedRegistryServer() {}
 func (UnimplementedRegistryServer) testEmbeddedByValue()                  {}
@@ -148,6 +166,24 @@ func _Registry_Find_Handler(srv interface{}, ctx context.Context, dec func(inter
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Registry_Relay_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RelayRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(RegistryServer).Relay(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Registry_Relay_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(RegistryServer).Relay(ctx, req.(*RelayRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Registry_ServiceDesc is the grpc.ServiceDesc for Registry service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -162,6 +198,10 @@ var Registry_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Find",
 			Handler:    _Registry_Find_Handler,
+		},
+		{
+			MethodName: "Relay",
+			Handler:    _Registry_Relay_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

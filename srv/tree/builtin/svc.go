@@ -51,13 +51,16 @@ func (b *set) svcTree() tree.Tree {
 			Authorize: env.Authorize, Log: env.Log,
 		})
 		registrar.Resume(env.Inherited)
+		relay := func(ctx context.Context) {
+			b.registry.Relay(ctx, env.Node, env.Client, env.Gates().Gate(dc.Format016))
+		}
 		discovery := &metrics.Discovery{Jobs: b.jobs}
 		overHTTP := asFile(env, "svc/.dc/prometheus.json", discovery)
 		return tree.Parts{
 			Dirs:           map[string]synth.Dir{"svc": svcfs.NewWithRegistry(services, discovery.Targets, registrar)},
 			HTTP:           map[string]http.Handler{"GET /api/v1/discovery": overHTTP},
 			RegisterDirect: b.registry.Register, Guard: b.registry.Guard(),
-			Run:   []tree.Loop{b.services.Run, registrar.Run},
+			Run:   []tree.Loop{b.services.Run, registrar.Run, relay},
 			Start: func() error { return listening(sockets.Start()) },
 			Close: func(ctx context.Context) error {
 				if next := env.Handover(); next != nil {
