@@ -65,7 +65,12 @@ func runNode(ctx context.Context, cfg node.Config) error {
 	keeper.CloseInherited()
 	cfg.CheckInstalled, cfg.Reexec = program.Check, func() error { return reexecAfterFailure(ctx) }
 	cfg.Reload = reloads()
-	err := node.Run(ctx, cfg)
+	stop, err := program.ExecOnFullDrive(ctx, cfg.Dir)
+	if err != nil {
+		cfg.Log.Warn("the daemon will not start again by itself if a full drive ends it with SIGBUS", "err", err)
+	}
+	err = node.Run(ctx, cfg)
+	stop()
 	if !errors.Is(err, node.ErrReexec) {
 		return err
 	}

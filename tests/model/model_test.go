@@ -226,7 +226,7 @@ var (
 )
 
 // checkLogs looks for crashes, since a daemon that has exited is simply started again. A daemon may stop when its disk
-// has no free byte, also of SIGBUS; see docs/known-defects.md.
+// has no free byte, also of SIGBUS if space returns before its handler looks (docs/design/space.md#a-full-drive).
 func (o *operator) checkLogs() {
 	filled := slices.ContainsFunc(o.plan.rounds, round.fills)
 	for node := restoredNode; node <= o.Size(); node++ {
