@@ -450,11 +450,21 @@ func (c *Cell) spare(n *Node) work.Amount {
 	return spare
 }
 
+// margin is spare for the preemptible tasks that are on the node already. A node whose drive is full offers no slots,
+// but that is only to keep new tasks away.
+func (c *Cell) margin(n *Node) work.Amount {
+	spare := c.spare(n)
+	if work.AmountOf(n.Capacity)[work.Slots] == 0 {
+		spare[work.Slots] = 0
+	}
+	return spare
+}
+
 func (c *Cell) overlent(n *Node) bool {
 	if n.lent[work.Slots] == 0 || !n.measured {
 		return false
 	}
-	spare := c.spare(n)
+	spare := c.margin(n)
 	return !spare.Covers(&work.Amount{})
 }
 

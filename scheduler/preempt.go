@@ -12,7 +12,7 @@ import (
 // relieve takes off a node what is lost, and the preemptible tasks for which it has no room any more.
 func (r *round) relieve(n *Node) {
 	var borrowers []Allocation
-	spare := r.spare(n)
+	spare := r.margin(n)
 	for _, a := range n.Allocations {
 		t := a.Task()
 		if t.Fence <= n.LostThrough {
