@@ -1,6 +1,7 @@
 package fs
 
 import (
+	"cmp"
 	"maps"
 	"sync"
 	"time"
@@ -215,7 +216,7 @@ func (d *dispatch) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newNa
 	defer d.dog.end(d.dog.begin(&in.InHeader))
 	from := d.of(in.NodeId)
 	if from != d.of(in.Newdir) {
-		return fuse.EXDEV
+		return crossing(from, cancel, &in.InHeader, in.NodeId, name)
 	}
 	return instead(from.Rename(cancel, in, name, newName), fuse.EINVAL)
 }
@@ -223,10 +224,25 @@ func (d *dispatch) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newNa
 func (d *dispatch) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fuse.EntryOut) fuse.Status {
 	defer d.dog.end(d.dog.begin(&in.InHeader))
 	to := d.of(in.NodeId)
-	if to != d.of(in.Oldnodeid) {
-		return fuse.EXDEV
+	if from := d.of(in.Oldnodeid); from != to {
+		return crossing(from, cancel, &in.InHeader, in.Oldnodeid, "")
 	}
 	return instead(to.Link(cancel, in, name, out), fuse.EPERM)
+}
+
+// A lossChecker has files that can lose writes.
+type lossChecker interface {
+	CheckComplete(cancel <-chan struct{}, h *fuse.InHeader, id uint64, name string) fuse.Status
+}
+
+// crossing answers a rename or link into another server's tree. Programs copy the file after EXDEV, so its own server
+// may first refuse one that is incomplete.
+func crossing(from fuse.RawFileSystem, cancel <-chan struct{}, h *fuse.InHeader, id uint64, name string) fuse.Status {
+	data, ok := from.(lossChecker)
+	if !ok {
+		return fuse.EXDEV
+	}
+	return cmp.Or(data.CheckComplete(cancel, h, id, name), fuse.EXDEV)
 }
 
 func (d *dispatch) Symlink(cancel <-chan struct{}, h *fuse.InHeader, target, name string, out *fuse.EntryOut) fuse.Status {

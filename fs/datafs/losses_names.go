@@ -5,12 +5,29 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
+
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
 // A new name tells others that a file is complete, and a shell does not look at close. So a file gets none while its
 // fsync would report lost writes (docs/design/losses.md#new-names).
+
+// CheckComplete fails as a rename would for lost writes to the file of a name in the directory id, or to one below
+// it. Without a name it fails as a link of the file id would. It is for a new name outside /dc/data.
+func (f *FS) CheckComplete(cancel <-chan struct{}, h *fuse.InHeader, id uint64, name string) fuse.Status {
+	ctx, stop, err := f.beginChange(cancel, h)
+	defer stop()
+	if err != nil {
+		return f.req.Status(ctx, err)
+	}
+	ino := file.Ino(id)
+	if name == "" {
+		return f.req.Status(ctx, f.publishForName(ctx, "link", ino.String(), ino))
+	}
+	return f.req.Status(ctx, f.publishForRename(ctx, ino, name))
+}
 
 // publishForRename publishes what was written to the file of a name. It fails if that file has lost writes, or one
 // below that directory has.

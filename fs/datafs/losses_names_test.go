@@ -2,6 +2,7 @@ package datafs_test
 
 import (
 	"os"
+	"path/filepath"
 	"runtime"
 	"testing"
 
@@ -64,6 +65,32 @@ func TestAFileWithLostWritesGetsNoNewName(t *testing.T) {
 	wantNoNewName(t, next.data+"/crash")
 	restarted := next.run(t, 1, 2) // which has told it
 	check(t, unix.Rename(restarted.data+"/log", restarted.data+"/log.old"))
+}
+
+// EXDEV would make mv(1) copy what is left of the file over the target.
+func TestAFileWithLostWritesIsNotMovedToAnotherTree(t *testing.T) {
+	s := &failing{Service: datatest.New(t, 1).Client(1)}
+	d := startDaemon(t, s, nil)
+	task := d.run(t, 1, 1)
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	for dir, data := range map[string]string{"/host": d.data, "/task": task.data} {
+		check(t, os.Mkdir(data+dir, 0o755))
+		dropAtClose(t, s, task, dir+"/new")
+		lost, elsewhere := data+dir+"/new", filepath.Dir(data)+"/.dc/elsewhere"
+		wantErr(t, unix.Rename(lost, elsewhere), unix.EIO)
+		wantErr(t, unix.Rename(data+dir, elsewhere), unix.EIO)
+		wantErr(t, unix.Link(lost, elsewhere), unix.EIO)
+		_, err := unix.Open(lost, unix.O_RDONLY|unix.O_CLOEXEC, 0) // as shutil.move does next
+		wantErr(t, err, unix.EIO)
+
+		fd := openOnce(t, task.data+dir+"/new", unix.O_WRONLY)
+		wantErr(t, unix.Fsync(fd), unix.EIO)
+		check(t, unix.Close(fd))
+		wantErr(t, unix.Rename(lost, elsewhere), unix.EXDEV)
+		wantErr(t, unix.Rename(data+dir, elsewhere), unix.EXDEV)
+		wantErr(t, unix.Link(lost, elsewhere), unix.EXDEV)
+	}
 }
 
 // The kernel repeats a rename that fails with ESTALE, as the one does that finds the loss.
