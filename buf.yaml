@@ -18,5 +18,6 @@ modules:
   - path: srv/svc/svcpb
   - path: srv/internal/etcd/queuepb
   - path: srv/internal/disksync/syncpb
+  - path: srv/internal/auditheld/heldpb
 lint:
   use: [STANDARD]

@@ -70,6 +70,11 @@ func (a *Archive) WriteTail(ctx context.Context, node string, tail File, p []byt
 	return a.write(ctx, node, File{Name: tail.Name, End: tail.End}, p, off)
 }
 
+// WriteCopy writes a piece of a tail or of a sealed file for another node, and returns when the bytes are durable.
+func (a *Archive) WriteCopy(ctx context.Context, node string, f File, p []byte, off int64) error {
+	return a.write(ctx, node, f, p, off)
+}
+
 // Nodes returns the names of the nodes that have made copies, including those that have left the cluster.
 func (a *Archive) Nodes(ctx context.Context) (names []string, err error) {
 	entries, err := a.entries(ctx, "")
@@ -84,7 +89,7 @@ func (a *Archive) Open(ctx context.Context, node string, f File) io.ReaderAt {
 	return readerAt(func(p []byte, off int64) (int, error) {
 		ctx, cancel := a.own(ctx)
 		defer cancel()
-		n, err := a.Files.ReadAt(ctx, a.path(node, f.copyName()), p, off)
+		n, err := a.Files.ReadAt(ctx, a.path(node, f.CopyName()), p, off)
 		if err == nil && n < len(p) {
 			err = io.EOF
 		}
@@ -121,13 +126,13 @@ func (a *Archive) entries(ctx context.Context, node string) ([]file.Entry, error
 func (a *Archive) write(ctx context.Context, node string, f File, p []byte, off int64) error {
 	ctx, cancel := a.own(ctx)
 	defer cancel()
-	return a.Files.WriteAt(ctx, a.path(node, f.copyName()), p, off)
+	return a.Files.WriteAt(ctx, a.path(node, f.CopyName()), p, off)
 }
 
 func (a *Archive) remove(ctx context.Context, node string, f File) error {
 	ctx, cancel := a.own(ctx)
 	defer cancel()
-	if err := a.Files.Remove(ctx, a.path(node, f.copyName())); !errors.Is(err, dc.NotFound) {
+	if err := a.Files.Remove(ctx, a.path(node, f.CopyName())); !errors.Is(err, dc.NotFound) {
 		return err
 	}
 	return nil // another node was faster
@@ -165,7 +170,8 @@ func (f File) replacedBy(copies []File) bool {
 	return slices.ContainsFunc(copies, func(c File) bool { return strings.HasPrefix(c.Name, f.Name) })
 }
 
-func (f File) copyName() string { return fmt.Sprintf("%s~%d~%d", f.Name, f.End.Unix(), f.Size) }
+// CopyName is the name of the file's copy.
+func (f File) CopyName() string { return fmt.Sprintf("%s~%d~%d", f.Name, f.End.Unix(), f.Size) }
 
 // ParseCopyName reads the name of a copy.
 func ParseCopyName(name string) (f File, ok bool) {
@@ -177,5 +183,5 @@ func ParseCopyName(name string) (f File, ok bool) {
 	end, _ := strconv.ParseInt(parts[last-1], 10, 64)
 	size, _ := strconv.ParseInt(parts[last], 10, 64)
 	f = File{Name: strings.Join(parts[:last-1], "~"), Size: size, End: time.Unix(end, 0)}
-	return f, f.copyName() == name
+	return f, f.CopyName() == name
 }

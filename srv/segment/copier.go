@@ -178,10 +178,10 @@ func (c *Copier) expire(ctx context.Context, node string, sealed []File) (copies
 	slices.SortFunc(all, func(a, b File) int {
 		return cmp.Or(cmp.Compare(b.End.Unix(), a.End.Unix()), cmp.Compare(b.Name, a.Name), cmp.Compare(b.Size, a.Size))
 	})
-	all = slices.CompactFunc(all, func(a, b File) bool { return a.copyName() == b.copyName() })
+	all = slices.CompactFunc(all, func(a, b File) bool { return a.CopyName() == b.CopyName() })
 	keep, now, bytes := c.cfg.Retention(), c.cfg.Now(), int64(0)
 	for _, f := range all {
-		name := f.copyName()
+		name := f.CopyName()
 		// A partial copy of another node may be in progress. A tail may be that of an earlier node of this name.
 		abandoned := isPartial[name] && !isSealed[name] && node == c.cfg.Node && !f.isTail()
 		if !abandoned {
@@ -208,7 +208,7 @@ func (c *Copier) expire(ctx context.Context, node string, sealed []File) (copies
 func names(files []File) map[string]bool {
 	set := map[string]bool{}
 	for _, f := range files {
-		set[f.copyName()] = true
+		set[f.CopyName()] = true
 	}
 	return set
 }

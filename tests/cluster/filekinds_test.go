@@ -40,7 +40,7 @@ var fileKinds = map[string]outcome{
 	"syslog/journal": harmless, "syslog/*.open": rare, "syslog/*.seg": rare, "syslog/settings": rare,
 	"blocks/IDENTITY": noStart, "blocks/INDEX": harmless, "blocks/seg-*": failing,
 	"blocks/JOURNAL": rare, "blocks/SCRUB": rare,
-	"audit/journal": rare, "audit/*.open": rare, "audit/*.seg": rare,
+	"audit/journal": rare, "audit/*.open": rare, "audit/*.seg": rare, "audit/held/*/*": rare,
 	"groups/*/raft/SNAPSHOT": rare, "groups/*/raft/WRONG": rare, "groups/*/raft/JOINED": rare,
 	"groups/*/raft/LOST":     rare,
 	"groups/*/shard/CURRENT": noStart, "groups/*/shard/INCOMING": rare,

@@ -2,22 +2,29 @@ package cluster
 
 import (
 	"context"
+	"fmt"
 	"math"
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/logs/store"
 )
 
+const holdMethod = "/dc.auditheld.v1.Holder/Hold"
+
 func init() {
 	rows := map[string]workerAccess{
 		dcpb.Log_Read_FullMethodName: asUser, dcpb.Log_Exchange_FullMethodName: asNode,
 		dcpb.Trace_Spans_FullMethodName: whileBusy, dcpb.Log_Seal_FullMethodName: closed,
+		holdMethod: asNode,
 	}
 	everyMethod(rows, asUser, "dc.v1.Metrics", "Current", "Select", "Alerts")
 	everyMethod(rows, asUser, "dc.v1.Proc", "List", "Status", "Read", "Signal")
@@ -25,6 +32,7 @@ func init() {
 	workerSuites["observe"] = workerSuite{rows: rows, run: func(t *testing.T, w *workerWorld) {
 		observeAsWorker(t, w, succeeds)
 		workerLogs(t, w)
+		workerHandsOverItsAudit(t, w)
 		workerProcesses(t, w)
 		w.deny(t, "deny user:alice read /dc/log\ndeny user:alice read /dc/metrics\n"+
 			"deny user:alice read /dc/proc\ndeny user:alice read /dc/trace")
@@ -111,6 +119,20 @@ func workerLogs(t *testing.T, w *workerWorld) {
 	if len(got.Values) > 0 {
 		t.Errorf("the member has adopted a worker's settings: %v", got)
 	}
+}
+
+func workerHandsOverItsAudit(t *testing.T, w *workerWorld) {
+	hold := func(name string, end int64) proto.Message {
+		req := newMessage(t, w.methods[holdMethod].Input())
+		made(0, protojson.Unmarshal(fmt.Appendf(nil, `{"name": "%s~%d~0", "piece": "eA=="}`, name, end), req))(t)
+		return req
+	}
+	later := time.Now().Add(time.Minute).Unix()
+	w.check(t, 0, []rpcCase{
+		{"its own copy", w.daemon, holdMethod, hold("tail", later), succeeds},
+		{"as a user", w.alice, holdMethod, hold("tail", later), refused},
+		{"a copy from before it joined", w.daemon, holdMethod, hold("tail", 1), refused},
+	})
 }
 
 // workerProcesses sends only the signal 0, and only to the test's own process, which is the member's daemon.

@@ -6,6 +6,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/guard"
+	"missingos/srv/internal/auditheld/heldpb"
 	"missingos/srv/logs/store"
 	"missingos/srv/tree"
 )
@@ -13,7 +14,8 @@ import (
 // Guard returns the rows of the service. The handler of Read judges its caller itself, as the readers of copies must.
 func (s *Service) Guard() guard.Table {
 	return guard.Table{
-		dcpb.Log_Read_FullMethodName: {Class: guard.User},
+		dcpb.Log_Read_FullMethodName:      {Class: guard.User},
+		heldpb.Holder_Hold_FullMethodName: {Class: guard.Node},
 		dcpb.Log_Exchange_FullMethodName: {Class: guard.Node, Check: guard.For(
 			func(_ context.Context, c *guard.Call, req *dcpb.LogExchangeRequest) error {
 				if c.Worker { // it only learns the settings

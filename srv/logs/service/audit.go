@@ -13,6 +13,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
+	"missingos/srv/internal/auditheld"
 	"missingos/srv/logs"
 	"missingos/srv/logs/store"
 	"missingos/srv/segment"
@@ -48,6 +49,8 @@ func (s *Service) newAudit(data segment.Files) *Service {
 	a.events, a.flushes = make(chan event, maxQueuedEvents), make(chan chan struct{})
 	a.acted = make(chan struct{}, 1)
 	a.open(filepath.Join(s.env.Dir, auditName))
+	space := func(bytes uint64) error { return s.env.Disk().Check(bytes) }
+	a.holding = auditheld.Open(filepath.Join(s.env.Dir, auditName, heldName), space)
 	a.workers.Go(a.collectEvents)
 	return a
 }
@@ -142,6 +145,7 @@ func (s *Service) collectEvents() {
 		if s.write(e.line) != nil {
 			s.lost(store.Origin{Source: store.DaemonSource}, 1, whyUnstored)
 		} else if !e.refusal {
+			s.acts.Add(1)
 			chans.Wake(s.acted)
 		}
 	}

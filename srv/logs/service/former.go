@@ -60,6 +60,9 @@ func (s *Service) formerSpans(ctx context.Context, f logs.Filter, present []span
 	s.former.mu.Lock()
 	known := s.former.last
 	s.former.mu.Unlock()
+	if s.isAudit() { // a member that holds a former node's lines adds them later
+		known = nil
+	}
 	floor := max(store.Floor(s.retention(), s.store.Now()), 0)
 	if f.Since.Unix() > 0 {
 		floor = max(floor, f.Since.Add(-keysAhead).UnixNano())

@@ -82,7 +82,8 @@ func (s *Service) copyAll(run *sealing) {
 	select {
 	case s.audit.flushes <- stored:
 		<-stored
-		run.err = cmp.Or(s.audit.store.Seal(), s.audit.copier.Sync(ctx), s.store.Seal(), s.copier.Sync(ctx))
+		run.err = cmp.Or(s.audit.store.Seal(), s.audit.copier.Sync(ctx), s.store.Seal(), s.copier.Sync(ctx),
+			s.audit.holding.Flush(ctx, s.audit.archive))
 	case <-ctx.Done():
 		run.err = ctx.Err()
 	}

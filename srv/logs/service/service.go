@@ -16,6 +16,8 @@ import (
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/unattended"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/auditheld"
+	"missingos/srv/internal/auditheld/heldpb"
 	"missingos/srv/logs"
 	"missingos/srv/logs/store"
 	"missingos/srv/logs/syslog"
@@ -61,6 +63,8 @@ type Service struct {
 	events  chan event         // of the audit, on their way to its store
 	flushes chan chan struct{} // each is closed when the events before it are stored
 	acted   chan struct{}      // woken when an event that is no refusal is stored
+	acts    atomic.Uint64      // counts those
+	holding *auditheld.Store   // the copies of other nodes' audits
 
 	settings settings
 	limiter  limiter
@@ -125,12 +129,16 @@ func (s *Service) open(dir string) {
 }
 
 // Register adds the service that other nodes call.
-func (s *Service) Register(r grpc.ServiceRegistrar) { dcpb.RegisterLogServer(r, handler{s: s}) }
+func (s *Service) Register(r grpc.ServiceRegistrar) {
+	dcpb.RegisterLogServer(r, handler{s: s})
+	heldpb.RegisterHolderServer(r, holder{s: s.audit})
+}
 
 // Loops are the service's background work.
 func (s *Service) Loops() []tree.Loop {
 	loops := []tree.Loop{
 		s.maintain, s.gossip, s.keepStored, s.copier.Run, s.audit.maintain, s.audit.copier.Run, s.audit.copyTails,
+		s.audit.flushHeld,
 	}
 	if s.syslog != nil {
 		loops = append(loops, func(ctx context.Context) { s.syslog.Serve(ctx, sink{s}, s.uid) })

@@ -34,7 +34,6 @@ type tailCopier struct {
 func (s *Service) copyTails(ctx context.Context) {
 	c := tailCopier{s: s}
 	c.copied, _ = strconv.ParseInt(s.store.Mark(copiedMark), 10, 64) // 0 if there is none
-	backoff := retry.Backoff{First: tailPause, Max: lastTailRetry}
 	for refusalsDue := time.Now(); ; {
 		select {
 		case <-s.store.Appended(c.copied):
@@ -44,22 +43,33 @@ func (s *Service) copyTails(ctx context.Context) {
 		select {
 		case <-s.acted:
 		case <-time.After(time.Until(refusalsDue)):
-			refusalsDue = time.Now().Add(time.Duration(len(s.env.Directory.Members())) * time.Second / refusalCopies)
+			refusalsDue = time.Now().Add(s.refusalPause())
 		case <-ctx.Done():
 			return
 		}
-		for {
-			err := c.copy(ctx)
-			unattended.Archive.Report(ctx, s.env.Log, "copy the latest lines of the audit to /dc/data", err)
-			if err == nil {
-				break
-			}
-			if !backoff.Wait(ctx) {
-				return
-			}
+		c.catchUp(ctx)
+		if !retry.Sleep(ctx, tailPause) {
+			return
 		}
-		backoff.Reset()
-		retry.Sleep(ctx, tailPause)
+	}
+}
+
+// refusalPause is the time between two copies that have only refusals.
+func (s *Service) refusalPause() time.Duration {
+	return time.Duration(len(s.env.Directory.Members())) * time.Second / refusalCopies
+}
+
+// catchUp returns when a copy has succeeded or ctx has ended. Other members get the lines meanwhile.
+func (c *tailCopier) catchUp(ctx context.Context) {
+	stop := c.s.startHandover(ctx, c.copied)
+	defer stop()
+	backoff := retry.Backoff{First: tailPause, Max: lastTailRetry}
+	for {
+		err := c.copy(ctx)
+		unattended.Archive.Report(ctx, c.s.env.Log, "copy the latest lines of the audit to /dc/data", err)
+		if err == nil || !backoff.Wait(ctx) {
+			return
+		}
 	}
 }
 
