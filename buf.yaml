@@ -19,5 +19,6 @@ modules:
   - path: srv/internal/etcd/queuepb
   - path: srv/internal/disksync/syncpb
   - path: srv/internal/auditheld/heldpb
+  - path: srv/internal/address/addresspb
 lint:
   use: [STANDARD]

@@ -72,7 +72,7 @@ func (e exitError) Error() string { return fmt.Sprintf("exit status %d", int(e))
 func Commands() []*Command {
 	return slices.Concat(
 		endingWithin(printGrace, clusterCommands()...),
-		nodeCommands(), diskCommands(), restartCommands(), upgradeCommands(), groupCommands(),
+		nodeCommands(), addressCommands(), diskCommands(), restartCommands(), upgradeCommands(), groupCommands(),
 		certCommands(), backupCommands(), endingWithin(printGrace, doctorCommands()...),
 		[]*Command{loginCommand(), logoutCommand(), webLoginCommand()},
 		dataCommands(), endingSoon(slices.Concat(kvCommands(), topicCommands(), lockCommands())), jobCommands(),

@@ -47,7 +47,7 @@ var helpGroups = []struct {
 	{"Topics", []string{"topic"}},
 	{"Locks and transactions", []string{"lock", "call"}},
 	{"Endpoints for S3, Kafka and etcd", []string{"s3", "kafka", "etcd"}},
-	{"Nodes, drives, replicas and upgrades", []string{"node", "disk", "group", "upgrade"}},
+	{"Nodes, addresses, drives, replicas and upgrades", []string{"node", "address", "disk", "group", "upgrade"}},
 	{"Backups", []string{"backup"}},
 	{"Logins and certificates", []string{"ssh", "login", "logout", "web", "cert"}},
 	{"About dcctl", []string{"help", "version", "completion"}},

@@ -181,6 +181,7 @@ func printIngressStatus(ctx context.Context, e endpoint, _ any) error {
 	if err != nil {
 		return err
 	}
+	urls.rows = e.withFloatingRows(urls.rows)
 	routes, err := ingressRoutes(ctx, e)
 	if err != nil {
 		fmt.Fprintf(e.Stderr, "warning: cannot list the routes: %v\n", err)

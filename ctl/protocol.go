@@ -26,6 +26,7 @@ type protocol struct{ name, title string }
 type protocolCall struct {
 	*Env
 	protocol
+	root string // the mount
 	dir  string
 	opts any
 	args []string
@@ -43,7 +44,7 @@ func (p protocol) run(arguments int, verb func(protocolCall, context.Context) er
 		if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("this node's daemon is too old for %s; see `dcctl upgrade status`", p.title)
 		}
-		return verb(protocolCall{e.Env, p, dir, opts, args}, ctx)
+		return verb(protocolCall{e.Env, p, e.root, dir, opts, args}, ctx)
 	})
 }
 
@@ -165,12 +166,19 @@ func (c protocolCall) printStatus(context.Context) error {
 
 // print fails if no endpoint is ready.
 func (c protocolCall) print(s account.ProtocolStatus) (err error) {
+	floating := c.floatingEndpoints(s)
 	if c.JSON {
-		err = json.NewEncoder(c.Stdout).Encode(s)
+		err = json.NewEncoder(c.Stdout).Encode(struct {
+			account.ProtocolStatus
+			Floating []string `json:"floating,omitempty"`
+		}{s, floating})
 	} else if s.On {
 		t := &table{columns: []string{"node", "state", "endpoint", "problem"}}
 		for _, l := range s.Nodes {
 			t.rows = append(t.rows, []string{l.Node, string(l.State), cmp.Or(l.Endpoint, "-"), cmp.Or(l.Problem, "-")})
+		}
+		for _, place := range floating {
+			t.rows = append(t.rows, []string{floatingRow, string(account.ListenerReady), place, "-"})
 		}
 		err = t.print(c.Stdout, false)
 	}
@@ -187,6 +195,16 @@ func (c protocolCall) print(s account.ProtocolStatus) (err error) {
 		return fmt.Errorf("%s is not ready on any node", c.title)
 	}
 	return nil
+}
+
+func (c protocolCall) floatingEndpoints(s account.ProtocolStatus) []string {
+	var rows [][]string
+	for _, l := range s.Nodes {
+		if l.State == account.ListenerReady {
+			rows = append(rows, []string{l.Node, l.Endpoint})
+		}
+	}
+	return endpoint{Env: c.Env, root: c.root}.floatingEndpoints(rows)
 }
 
 func (c protocolCall) authority() ([]byte, error) {

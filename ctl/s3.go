@@ -165,6 +165,7 @@ func printS3Status(_ context.Context, c s3Call) error {
 	if err != nil {
 		return err
 	}
+	t.rows = c.withFloatingRows(t.rows)
 	return t.print(c.Stdout, c.JSON)
 }
 

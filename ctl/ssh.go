@@ -237,13 +237,15 @@ func printSSHStatus(_ context.Context, e endpoint, _ any) error {
 	var status struct {
 		Endpoints []string `json:"endpoints"`
 		Nodes     []string `json:"nodes"`
+		Floating  []string `json:"floating,omitempty"`
 	}
 	for _, row := range rows {
 		row[1] = strings.TrimPrefix(row[1], "ssh://")
 		status.Nodes, status.Endpoints = append(status.Nodes, row[0]), append(status.Endpoints, row[1])
 	}
 	if e.JSON {
+		status.Floating = e.floatingEndpoints(rows)
 		return json.NewEncoder(e.Stdout).Encode(status)
 	}
-	return (&table{columns: []string{"node", "endpoint"}, rows: rows}).print(e.Stdout, false)
+	return (&table{columns: []string{"node", "endpoint"}, rows: e.withFloatingRows(rows)}).print(e.Stdout, false)
 }

@@ -69,10 +69,15 @@ func run(cfg gateway.Config, address string) error {
 		return err
 	}
 	shared, err := listener.(*net.TCPListener).File()
-	if err := cmp.Or(err, listener.Close(), privilege.Keep(keptCapabilities)); err != nil {
+	control := listenForDaemon(cfg.Log)
+	kept := uint32(keptCapabilities)
+	if portOf(listener) < firstFreePort { // for the floating addresses
+		kept |= 1 << unix.CAP_NET_BIND_SERVICE
+	}
+	if err := cmp.Or(err, listener.Close(), privilege.Keep(kept)); err != nil {
 		return err
 	}
-	return supervise(ctx, shared, cfg.Log)
+	return supervise(ctx, sockets{shared, control}, cfg.Log)
 }
 
 // serve is the confined process, which alone reads requests.
@@ -83,10 +88,14 @@ func serve(ctx context.Context, cfg gateway.Config) error {
 	report := func() { _, _ = reporter.Write([]byte{0}) } // if the supervisor is gone, this process is killed
 	listener, err1 := net.FileListener(inherited)
 	mounts, err2 := unix.Open("/proc/self/mountinfo", unix.O_RDONLY, 0)
-	if err := cmp.Or(err1, err2, inherited.Close(), confine(cfg.Mount)); err != nil {
+	if err := cmp.Or(err1, err2, inherited.Close()); err != nil {
 		return err
 	}
-	cfg.ShutOut = sync.OnceFunc(report)
+	if err := confine(cfg.Mount, portOf(listener)); err != nil {
+		return err
+	}
+	addresses := newFloatingAddresses(listener)
+	cfg.ShutOut, cfg.Floating = sync.OnceFunc(report), addresses.names
 	server, err := gateway.New(cfg)
 	if err != nil {
 		return err
@@ -98,7 +107,16 @@ func serve(ctx context.Context, cfg gateway.Config) error {
 			_, _ = unix.Poll([]unix.PollFd{{Fd: int32(mounts), Events: unix.POLLPRI}}, -1)
 		}
 	}()
+	if os.Getenv(serverVariable) == withControl {
+		control, err := net.FileListener(os.NewFile(controlFD, "control"))
+		if err != nil {
+			return err
+		}
+		go addresses.follow(ctx, control, cfg.Log)
+	}
 	go server.SweepUploads(ctx) // it may be cut off at any point
 	cfg.Log.Info("serving S3", "address", listener.Addr(), "tls", !cfg.NoTLS, "version", version)
-	return server.Serve(ctx, listener)
+	return server.Serve(ctx, addresses.listener)
 }
+
+func portOf(l net.Listener) uint16 { return l.Addr().(*net.TCPAddr).AddrPort().Port() }

@@ -22,6 +22,7 @@ func treeFlags(f *flags) *builtin.Settings {
 	deviceFlags(f, s)
 	f.StringVar(&s.Syslog, "syslog", "", "host:port at which to receive syslog messages, over UDP and TCP")
 	f.StringVar(&s.DNS, "dns", "", "host:port at which to answer DNS for NAME.svc.dc and NODE.node.dc")
+	f.StringVar(&s.AddressHook, "address-hook", "", "program to run when this node takes or leaves a floating address")
 	f.BoolVar(&s.NestedContainers, "nested-containers", false,
 		"let tasks make user namespaces, as Apptainer does; it exposes more of the kernel")
 	f.Func("follow-mounts", "the host's later mounts below DIR[,DIR...] reach running tasks; may be repeated",

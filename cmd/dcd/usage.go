@@ -54,6 +54,7 @@ flags of run:
   --web-login required   show only the health checks to callers of --web who have not signed in (default optional)
   --syslog HOST:PORT     receive syslog messages over UDP and TCP into /dc/log; senders are not authenticated
   --dns HOST:PORT        answer DNS for NAME.svc.dc and NODE.node.dc, over UDP and TCP
+  --address-hook PROGRAM run when this node takes or leaves a floating address, for networks that ignore ARP
   --trace off            do not record operations for /dc/trace
   --trace-slow TIME      the duration from which /dc/trace/slow keeps an operation (default 100ms)
   --otlp URL             export traces to this OTLP/HTTP collector, such as http://collector:4318

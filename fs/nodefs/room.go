@@ -44,9 +44,12 @@ const (
 )
 
 // New makes the directory /dc/nodes.
-func New(c Cluster) synth.Dir { return &room{c} }
+func New(c Cluster) synth.Dir { return &room{cluster: c} }
 
-type room struct{ cluster Cluster }
+type room struct {
+	cluster Cluster
+	control synth.Dir // .dc; may be nil
+}
 
 func (r *room) Key() string { return key }
 
@@ -55,6 +58,9 @@ func (r *room) Attr(context.Context) (synth.Attr, error) {
 }
 
 func (r *room) Lookup(ctx context.Context, name string) (synth.Node, error) {
+	if name == ".dc" && r.control != nil {
+		return r.control, nil
+	}
 	if strings.HasPrefix(name, ".") { // no node is called that: do not ask the leader
 		return nil, dc.Errorf(dc.NotFound, "lookup", key+"/"+name, "")
 	}

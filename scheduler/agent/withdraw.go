@@ -13,6 +13,7 @@ import (
 func (s *steering) withdrawn(delay time.Duration) bool {
 	if s.signalAt.IsZero() {
 		s.signalAt, s.noticed = time.Now().Add(delay), time.After(delay)
+		s.announceWithdrawal()
 	}
 	return !time.Now().Before(s.signalAt)
 }
@@ -31,5 +32,15 @@ func (t *task) withdraw(ctx context.Context, reason string) {
 		delay = dc.WithdrawDelay
 	}
 	t.tellRunning(false, reason)
+	t.announceWithdrawal()
 	retry.Sleep(ctx, delay)
+}
+
+// A withdrawer is a Process that tells the rest of its node when it is about to stop, as [driver.Process] does.
+type withdrawer interface{ Withdraw() }
+
+func (t *task) announceWithdrawal() {
+	if p, ok := t.process.(withdrawer); ok {
+		p.Withdraw()
+	}
 }

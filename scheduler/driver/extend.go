@@ -28,6 +28,8 @@ type Extension struct {
 	Began func(*Process)
 	// Wrote is told when a task may have new output. What it wrote last is announced by Ended only.
 	Wrote func(*Process)
+	// Withdrawn is told when a task has left /dc/svc because it is to stop, which is shortly before its signal.
+	Withdrawn func(*Process)
 	// Ending is called when a task's processes and its shim are gone, before it is Done. It may block for some
 	// seconds. It is not called for a task that leaves a warm sandbox.
 	Ending func(*Process)
@@ -51,6 +53,9 @@ func (d *Driver) Running() []*Process {
 	slices.SortFunc(all, func(a, b *Process) int { return cmp.Compare(a.name, b.name) })
 	return all
 }
+
+// Withdraw tells the extensions that the task is about to be stopped.
+func (p *Process) Withdraw() { p.announce(func(e Extension) func(*Process) { return e.Withdrawn }) }
 
 // SetPeers changes whom a task with live peers reaches and accepts. It does not block.
 func (p *Process) SetPeers(peers *work.Peers) {

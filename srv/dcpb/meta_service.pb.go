@@ -11,6 +11,7 @@ package dcpb
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	command "missingos/storage/command"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -628,6 +629,7 @@ type MetaMapGroup struct {
 	Format        string                 `protobuf:"bytes,20,opt,name=format,proto3" json:"format,omitempty"`                                     // only of the meta group: the cluster's format version, if that is 0.12.0 or later
 	Restoring     string                 `protobuf:"bytes,90,opt,name=restoring,proto3" json:"restoring,omitempty"`                               // only of the meta group: CLUSTER/ID of the backup whose blocks are not all back
 	FormerMembers []string               `protobuf:"bytes,110,rep,name=former_members,json=formerMembers,proto3" json:"former_members,omitempty"` // only of the meta group: the names that full members had before a restore
+	Addresses     []*command.MetaAddress `protobuf:"bytes,111,rep,name=addresses,proto3" json:"addresses,omitempty"`                              // only of the meta group
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -728,6 +730,13 @@ func (x *MetaMapGroup) GetRestoring() string {
 func (x *MetaMapGroup) GetFormerMembers() []string {
 	if x != nil {
 		return x.FormerMembers
+	}
+	return nil
+}
+
+func (x *MetaMapGroup) GetAddresses() []*command.MetaAddress {
+	if x != nil {
+		return x.Addresses
 	}
 	return nil
 }
@@ -3535,7 +3544,8 @@ var File_meta_service_proto protoreflect.FileDescriptor
 const file_meta_service_proto_rawDesc = "" +
 	"\n" +
 	"\x12meta_service.proto\x12\x05dc.v1\x1a\vadmin.proto\x1a\n" +
-	"cert.proto\x1a\x0egreeting.proto\x1a\fheader.proto\x1a\rupgrade.proto\"\xe3\x01\n" +
+	"cert.proto\x1a\x0egreeting.proto\x1a\fheader.proto\x1a\n" +
+	"meta.proto\x1a\rupgrade.proto\"\xe3\x01\n" +
 	"\fClockRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1f\n" +
 	"\x04mark\x18\x02 \x01(\v2\v.dc.v1.MarkR\x04mark\x12\x1a\n" +
@@ -3595,7 +3605,7 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x06worker\x182 \x01(\bR\x06worker\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x85\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbf\x02\n" +
 	"\fMetaMapGroup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -3606,7 +3616,8 @@ const file_meta_service_proto_rawDesc = "" +
 	"\aversion\x18\a \x01(\x04R\aversion\x12\x16\n" +
 	"\x06format\x18\x14 \x01(\tR\x06format\x12\x1c\n" +
 	"\trestoring\x18Z \x01(\tR\trestoring\x12%\n" +
-	"\x0eformer_members\x18n \x03(\tR\rformerMembers\"\xf8\x01\n" +
+	"\x0eformer_members\x18n \x03(\tR\rformerMembers\x128\n" +
+	"\taddresses\x18o \x03(\v2\x1a.dc.command.v1.MetaAddressR\taddresses\"\xf8\x01\n" +
 	"\x13MetaRegisterRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x18\n" +
@@ -3964,19 +3975,20 @@ var file_meta_service_proto_goTypes = []any{
 	(*Header)(nil),                      // 52: dc.v1.Header
 	(*Mark)(nil),                        // 53: dc.v1.Mark
 	(*AdminLink)(nil),                   // 54: dc.v1.AdminLink
-	(*CertReport)(nil),                  // 55: dc.v1.CertReport
-	(*Receiving)(nil),                   // 56: dc.v1.Receiving
-	(*AdminNode)(nil),                   // 57: dc.v1.AdminNode
-	(*AdminGroup)(nil),                  // 58: dc.v1.AdminGroup
-	(*Tolerance)(nil),                   // 59: dc.v1.Tolerance
-	(*AdminTokensRequest)(nil),          // 60: dc.v1.AdminTokensRequest
-	(*AdminRevokeTokenRequest)(nil),     // 61: dc.v1.AdminRevokeTokenRequest
-	(*ReplicasRequest)(nil),             // 62: dc.v1.ReplicasRequest
-	(*FinalizeRequest)(nil),             // 63: dc.v1.FinalizeRequest
-	(*AdminTokensReply)(nil),            // 64: dc.v1.AdminTokensReply
-	(*AdminRevokeTokenReply)(nil),       // 65: dc.v1.AdminRevokeTokenReply
-	(*ReplicasReply)(nil),               // 66: dc.v1.ReplicasReply
-	(*FinalizeReply)(nil),               // 67: dc.v1.FinalizeReply
+	(*command.MetaAddress)(nil),         // 55: dc.command.v1.MetaAddress
+	(*CertReport)(nil),                  // 56: dc.v1.CertReport
+	(*Receiving)(nil),                   // 57: dc.v1.Receiving
+	(*AdminNode)(nil),                   // 58: dc.v1.AdminNode
+	(*AdminGroup)(nil),                  // 59: dc.v1.AdminGroup
+	(*Tolerance)(nil),                   // 60: dc.v1.Tolerance
+	(*AdminTokensRequest)(nil),          // 61: dc.v1.AdminTokensRequest
+	(*AdminRevokeTokenRequest)(nil),     // 62: dc.v1.AdminRevokeTokenRequest
+	(*ReplicasRequest)(nil),             // 63: dc.v1.ReplicasRequest
+	(*FinalizeRequest)(nil),             // 64: dc.v1.FinalizeRequest
+	(*AdminTokensReply)(nil),            // 65: dc.v1.AdminTokensReply
+	(*AdminRevokeTokenReply)(nil),       // 66: dc.v1.AdminRevokeTokenReply
+	(*ReplicasReply)(nil),               // 67: dc.v1.ReplicasReply
+	(*FinalizeReply)(nil),               // 68: dc.v1.FinalizeReply
 }
 var file_meta_service_proto_depIdxs = []int32{
 	52, // 0: dc.v1.ClockRequest.header:type_name -> dc.v1.Header
@@ -3989,108 +4001,109 @@ var file_meta_service_proto_depIdxs = []int32{
 	6,  // 7: dc.v1.MetaMap.nodes:type_name -> dc.v1.MetaMapNode
 	7,  // 8: dc.v1.MetaMap.groups:type_name -> dc.v1.MetaMapGroup
 	48, // 9: dc.v1.MetaMapNode.labels:type_name -> dc.v1.MetaMapNode.LabelsEntry
-	52, // 10: dc.v1.MetaRegisterRequest.header:type_name -> dc.v1.Header
-	49, // 11: dc.v1.MetaRegisterRequest.set_labels:type_name -> dc.v1.MetaRegisterRequest.SetLabelsEntry
-	52, // 12: dc.v1.MetaHeartbeatRequest.header:type_name -> dc.v1.Header
-	16, // 13: dc.v1.MetaHeartbeatRequest.replicas:type_name -> dc.v1.MetaReplicaState
-	54, // 14: dc.v1.MetaHeartbeatRequest.links:type_name -> dc.v1.AdminLink
-	11, // 15: dc.v1.MetaHeartbeatRequest.store:type_name -> dc.v1.MetaStore
-	12, // 16: dc.v1.MetaHeartbeatRequest.cursor:type_name -> dc.v1.MetaCursor
-	55, // 17: dc.v1.MetaHeartbeatRequest.certificate:type_name -> dc.v1.CertReport
-	52, // 18: dc.v1.MetaNodeChangesRequest.header:type_name -> dc.v1.Header
-	12, // 19: dc.v1.MetaNodeChangesRequest.cursor:type_name -> dc.v1.MetaCursor
-	12, // 20: dc.v1.MetaNodeChangesReply.cursor:type_name -> dc.v1.MetaCursor
-	15, // 21: dc.v1.MetaNodeChangesReply.nodes:type_name -> dc.v1.MetaNodeState
-	11, // 22: dc.v1.MetaNodeState.store:type_name -> dc.v1.MetaStore
-	17, // 23: dc.v1.MetaReplicaState.members:type_name -> dc.v1.MetaMember
-	56, // 24: dc.v1.MetaReplicaState.receiving:type_name -> dc.v1.Receiving
-	19, // 25: dc.v1.MetaHeartbeatReply.moves:type_name -> dc.v1.MetaMove
-	12, // 26: dc.v1.MetaHeartbeatReply.cursor:type_name -> dc.v1.MetaCursor
-	52, // 27: dc.v1.MetaWatchRequest.header:type_name -> dc.v1.Header
-	5,  // 28: dc.v1.MetaWatchReply.map:type_name -> dc.v1.MetaMap
-	52, // 29: dc.v1.MetaStatusRequest.header:type_name -> dc.v1.Header
-	57, // 30: dc.v1.MetaStatusReply.nodes:type_name -> dc.v1.AdminNode
-	58, // 31: dc.v1.MetaStatusReply.groups:type_name -> dc.v1.AdminGroup
-	54, // 32: dc.v1.MetaStatusReply.links:type_name -> dc.v1.AdminLink
-	59, // 33: dc.v1.MetaStatusReply.tolerance:type_name -> dc.v1.Tolerance
-	52, // 34: dc.v1.MetaMintTokenRequest.header:type_name -> dc.v1.Header
-	50, // 35: dc.v1.MetaMintTokenRequest.labels:type_name -> dc.v1.MetaMintTokenRequest.LabelsEntry
-	52, // 36: dc.v1.MetaAdmitRequest.header:type_name -> dc.v1.Header
-	5,  // 37: dc.v1.MetaAdmitReply.map:type_name -> dc.v1.MetaMap
-	52, // 38: dc.v1.MetaSetNodeRequest.header:type_name -> dc.v1.Header
-	51, // 39: dc.v1.MetaSetNodeRequest.set_labels:type_name -> dc.v1.MetaSetNodeRequest.SetLabelsEntry
-	6,  // 40: dc.v1.MetaSetNodeReply.node:type_name -> dc.v1.MetaMapNode
-	52, // 41: dc.v1.MetaRemoveNodeRequest.header:type_name -> dc.v1.Header
-	6,  // 42: dc.v1.MetaRemoveNodeReply.node:type_name -> dc.v1.MetaMapNode
-	52, // 43: dc.v1.MetaMoveGroupRequest.header:type_name -> dc.v1.Header
-	52, // 44: dc.v1.MetaGroupStartedRequest.header:type_name -> dc.v1.Header
-	52, // 45: dc.v1.MetaCreateDescriptorRequest.header:type_name -> dc.v1.Header
-	52, // 46: dc.v1.MetaDescriptorRequest.header:type_name -> dc.v1.Header
-	36, // 47: dc.v1.MetaDescriptorReply.descriptor:type_name -> dc.v1.MetaDescriptor
-	52, // 48: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
-	36, // 49: dc.v1.MetaListDescriptorsReply.descriptors:type_name -> dc.v1.MetaDescriptor
-	52, // 50: dc.v1.MetaSetPermRequest.header:type_name -> dc.v1.Header
-	52, // 51: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
-	52, // 52: dc.v1.MetaGroupsRequest.header:type_name -> dc.v1.Header
-	8,  // 53: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
-	10, // 54: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
-	20, // 55: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
-	22, // 56: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
-	13, // 57: dc.v1.Meta.NodeChanges:input_type -> dc.v1.MetaNodeChangesRequest
-	24, // 58: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
-	60, // 59: dc.v1.Meta.Tokens:input_type -> dc.v1.AdminTokensRequest
-	61, // 60: dc.v1.Meta.RevokeToken:input_type -> dc.v1.AdminRevokeTokenRequest
-	26, // 61: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
-	28, // 62: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
-	30, // 63: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
-	32, // 64: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
-	62, // 65: dc.v1.Meta.Replicas:input_type -> dc.v1.ReplicasRequest
-	34, // 66: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
-	45, // 67: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
-	45, // 68: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
-	45, // 69: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
-	37, // 70: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
-	38, // 71: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
-	40, // 72: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
-	42, // 73: dc.v1.Meta.SetPerm:input_type -> dc.v1.MetaSetPermRequest
-	43, // 74: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
-	43, // 75: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
-	63, // 76: dc.v1.Meta.Finalize:input_type -> dc.v1.FinalizeRequest
-	63, // 77: dc.v1.Meta.Finalized:input_type -> dc.v1.FinalizeRequest
-	0,  // 78: dc.v1.Clock.Wall:input_type -> dc.v1.ClockRequest
-	3,  // 79: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
-	9,  // 80: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
-	18, // 81: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
-	21, // 82: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
-	23, // 83: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
-	14, // 84: dc.v1.Meta.NodeChanges:output_type -> dc.v1.MetaNodeChangesReply
-	25, // 85: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
-	64, // 86: dc.v1.Meta.Tokens:output_type -> dc.v1.AdminTokensReply
-	65, // 87: dc.v1.Meta.RevokeToken:output_type -> dc.v1.AdminRevokeTokenReply
-	27, // 88: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
-	29, // 89: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
-	31, // 90: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
-	33, // 91: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
-	66, // 92: dc.v1.Meta.Replicas:output_type -> dc.v1.ReplicasReply
-	35, // 93: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
-	46, // 94: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
-	46, // 95: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
-	46, // 96: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
-	39, // 97: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
-	39, // 98: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
-	41, // 99: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
-	39, // 100: dc.v1.Meta.SetPerm:output_type -> dc.v1.MetaDescriptorReply
-	44, // 101: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
-	44, // 102: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
-	67, // 103: dc.v1.Meta.Finalize:output_type -> dc.v1.FinalizeReply
-	67, // 104: dc.v1.Meta.Finalized:output_type -> dc.v1.FinalizeReply
-	2,  // 105: dc.v1.Clock.Wall:output_type -> dc.v1.ClockReply
-	4,  // 106: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
-	80, // [80:107] is the sub-list for method output_type
-	53, // [53:80] is the sub-list for method input_type
-	53, // [53:53] is the sub-list for extension type_name
-	53, // [53:53] is the sub-list for extension extendee
-	0,  // [0:53] is the sub-list for field type_name
+	55, // 10: dc.v1.MetaMapGroup.addresses:type_name -> dc.command.v1.MetaAddress
+	52, // 11: dc.v1.MetaRegisterRequest.header:type_name -> dc.v1.Header
+	49, // 12: dc.v1.MetaRegisterRequest.set_labels:type_name -> dc.v1.MetaRegisterRequest.SetLabelsEntry
+	52, // 13: dc.v1.MetaHeartbeatRequest.header:type_name -> dc.v1.Header
+	16, // 14: dc.v1.MetaHeartbeatRequest.replicas:type_name -> dc.v1.MetaReplicaState
+	54, // 15: dc.v1.MetaHeartbeatRequest.links:type_name -> dc.v1.AdminLink
+	11, // 16: dc.v1.MetaHeartbeatRequest.store:type_name -> dc.v1.MetaStore
+	12, // 17: dc.v1.MetaHeartbeatRequest.cursor:type_name -> dc.v1.MetaCursor
+	56, // 18: dc.v1.MetaHeartbeatRequest.certificate:type_name -> dc.v1.CertReport
+	52, // 19: dc.v1.MetaNodeChangesRequest.header:type_name -> dc.v1.Header
+	12, // 20: dc.v1.MetaNodeChangesRequest.cursor:type_name -> dc.v1.MetaCursor
+	12, // 21: dc.v1.MetaNodeChangesReply.cursor:type_name -> dc.v1.MetaCursor
+	15, // 22: dc.v1.MetaNodeChangesReply.nodes:type_name -> dc.v1.MetaNodeState
+	11, // 23: dc.v1.MetaNodeState.store:type_name -> dc.v1.MetaStore
+	17, // 24: dc.v1.MetaReplicaState.members:type_name -> dc.v1.MetaMember
+	57, // 25: dc.v1.MetaReplicaState.receiving:type_name -> dc.v1.Receiving
+	19, // 26: dc.v1.MetaHeartbeatReply.moves:type_name -> dc.v1.MetaMove
+	12, // 27: dc.v1.MetaHeartbeatReply.cursor:type_name -> dc.v1.MetaCursor
+	52, // 28: dc.v1.MetaWatchRequest.header:type_name -> dc.v1.Header
+	5,  // 29: dc.v1.MetaWatchReply.map:type_name -> dc.v1.MetaMap
+	52, // 30: dc.v1.MetaStatusRequest.header:type_name -> dc.v1.Header
+	58, // 31: dc.v1.MetaStatusReply.nodes:type_name -> dc.v1.AdminNode
+	59, // 32: dc.v1.MetaStatusReply.groups:type_name -> dc.v1.AdminGroup
+	54, // 33: dc.v1.MetaStatusReply.links:type_name -> dc.v1.AdminLink
+	60, // 34: dc.v1.MetaStatusReply.tolerance:type_name -> dc.v1.Tolerance
+	52, // 35: dc.v1.MetaMintTokenRequest.header:type_name -> dc.v1.Header
+	50, // 36: dc.v1.MetaMintTokenRequest.labels:type_name -> dc.v1.MetaMintTokenRequest.LabelsEntry
+	52, // 37: dc.v1.MetaAdmitRequest.header:type_name -> dc.v1.Header
+	5,  // 38: dc.v1.MetaAdmitReply.map:type_name -> dc.v1.MetaMap
+	52, // 39: dc.v1.MetaSetNodeRequest.header:type_name -> dc.v1.Header
+	51, // 40: dc.v1.MetaSetNodeRequest.set_labels:type_name -> dc.v1.MetaSetNodeRequest.SetLabelsEntry
+	6,  // 41: dc.v1.MetaSetNodeReply.node:type_name -> dc.v1.MetaMapNode
+	52, // 42: dc.v1.MetaRemoveNodeRequest.header:type_name -> dc.v1.Header
+	6,  // 43: dc.v1.MetaRemoveNodeReply.node:type_name -> dc.v1.MetaMapNode
+	52, // 44: dc.v1.MetaMoveGroupRequest.header:type_name -> dc.v1.Header
+	52, // 45: dc.v1.MetaGroupStartedRequest.header:type_name -> dc.v1.Header
+	52, // 46: dc.v1.MetaCreateDescriptorRequest.header:type_name -> dc.v1.Header
+	52, // 47: dc.v1.MetaDescriptorRequest.header:type_name -> dc.v1.Header
+	36, // 48: dc.v1.MetaDescriptorReply.descriptor:type_name -> dc.v1.MetaDescriptor
+	52, // 49: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
+	36, // 50: dc.v1.MetaListDescriptorsReply.descriptors:type_name -> dc.v1.MetaDescriptor
+	52, // 51: dc.v1.MetaSetPermRequest.header:type_name -> dc.v1.Header
+	52, // 52: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
+	52, // 53: dc.v1.MetaGroupsRequest.header:type_name -> dc.v1.Header
+	8,  // 54: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
+	10, // 55: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
+	20, // 56: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
+	22, // 57: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
+	13, // 58: dc.v1.Meta.NodeChanges:input_type -> dc.v1.MetaNodeChangesRequest
+	24, // 59: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
+	61, // 60: dc.v1.Meta.Tokens:input_type -> dc.v1.AdminTokensRequest
+	62, // 61: dc.v1.Meta.RevokeToken:input_type -> dc.v1.AdminRevokeTokenRequest
+	26, // 62: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
+	28, // 63: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
+	30, // 64: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
+	32, // 65: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
+	63, // 66: dc.v1.Meta.Replicas:input_type -> dc.v1.ReplicasRequest
+	34, // 67: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
+	45, // 68: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
+	45, // 69: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
+	45, // 70: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
+	37, // 71: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
+	38, // 72: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
+	40, // 73: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
+	42, // 74: dc.v1.Meta.SetPerm:input_type -> dc.v1.MetaSetPermRequest
+	43, // 75: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
+	43, // 76: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
+	64, // 77: dc.v1.Meta.Finalize:input_type -> dc.v1.FinalizeRequest
+	64, // 78: dc.v1.Meta.Finalized:input_type -> dc.v1.FinalizeRequest
+	0,  // 79: dc.v1.Clock.Wall:input_type -> dc.v1.ClockRequest
+	3,  // 80: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
+	9,  // 81: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
+	18, // 82: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
+	21, // 83: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
+	23, // 84: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
+	14, // 85: dc.v1.Meta.NodeChanges:output_type -> dc.v1.MetaNodeChangesReply
+	25, // 86: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
+	65, // 87: dc.v1.Meta.Tokens:output_type -> dc.v1.AdminTokensReply
+	66, // 88: dc.v1.Meta.RevokeToken:output_type -> dc.v1.AdminRevokeTokenReply
+	27, // 89: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
+	29, // 90: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
+	31, // 91: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
+	33, // 92: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
+	67, // 93: dc.v1.Meta.Replicas:output_type -> dc.v1.ReplicasReply
+	35, // 94: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
+	46, // 95: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
+	46, // 96: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
+	46, // 97: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
+	39, // 98: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
+	39, // 99: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
+	41, // 100: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
+	39, // 101: dc.v1.Meta.SetPerm:output_type -> dc.v1.MetaDescriptorReply
+	44, // 102: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
+	44, // 103: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
+	68, // 104: dc.v1.Meta.Finalize:output_type -> dc.v1.FinalizeReply
+	68, // 105: dc.v1.Meta.Finalized:output_type -> dc.v1.FinalizeReply
+	2,  // 106: dc.v1.Clock.Wall:output_type -> dc.v1.ClockReply
+	4,  // 107: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
+	81, // [81:108] is the sub-list for method output_type
+	54, // [54:81] is the sub-list for method input_type
+	54, // [54:54] is the sub-list for extension type_name
+	54, // [54:54] is the sub-list for extension extendee
+	0,  // [0:54] is the sub-list for field type_name
 }
 
 func init() { file_meta_service_proto_init() }

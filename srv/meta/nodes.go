@@ -154,6 +154,9 @@ func (s *Service) SetNode(ctx context.Context, req *dcpb.MetaSetNodeRequest) (*d
 			}
 		}
 	}
+	if req.GetDrain() || req.GetDecommission() {
+		s.cfg.HandOver(ctx, n.id)
+	}
 	res, err := t.do(ctx, rpc.RequestID(req.Header), &command.MetaCommand{
 		Op: &command.MetaCommand_SetNode{SetNode: &command.MetaSetNode{Node: id, Drain: req.Drain, SetLabels: req.SetLabels, Decommission: req.Decommission}},
 	})

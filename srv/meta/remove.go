@@ -56,6 +56,9 @@ func (s *Service) RemoveNode(ctx context.Context, req *dcpb.MetaRemoveNodeReques
 			}
 		}
 	}
+	if !gone && !last {
+		s.cfg.HandOver(ctx, n.id)
+	}
 	// The next removal must see the outcome, also if this caller gives up.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), proposeTimeout)
 	defer cancel()

@@ -60,6 +60,10 @@ type Config struct {
 	// return dc.Again. Optional.
 	BeforeRemoval func(ctx context.Context, node dc.NodeID, by dc.Principal) error
 
+	// HandOver moves what clients reach at a node to others, before the node is drained or removed. It waits only
+	// briefly. Optional.
+	HandOver func(context.Context, dc.NodeID)
+
 	// MayDecommission fails if what a full member stores outside of the groups has nowhere to go. It is optional.
 	MayDecommission func(context.Context, dc.NodeID) error
 
@@ -108,6 +112,9 @@ func New(cfg Config) *Service {
 	}
 	if cfg.LastCopies == nil {
 		cfg.LastCopies = func(context.Context, Removal) error { return nil }
+	}
+	if cfg.HandOver == nil {
+		cfg.HandOver = func(context.Context, dc.NodeID) {}
 	}
 	if cfg.IssueTime == nil {
 		cfg.IssueTime = time.Now

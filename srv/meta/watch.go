@@ -219,6 +219,6 @@ func mapNode(n *command.MetaNode) *dcpb.MetaMapNode {
 func mapGroup(g *command.MetaGroup) *dcpb.MetaMapGroup {
 	return &dcpb.MetaMapGroup{
 		Id: g.Id, Name: g.Name, Kind: g.Kind, Nodes: g.Nodes, Bootstrap: g.Bootstrap, Want: g.Want, Version: g.Version,
-		Format: g.Format, Restoring: g.Restoring, FormerMembers: g.FormerMembers,
+		Format: g.Format, Restoring: g.Restoring, FormerMembers: g.FormerMembers, Addresses: g.Addresses,
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/internal/hostaddr"
 	"missingos/srv/meta"
 )
 
@@ -77,6 +78,9 @@ func sourceIP(peers []string) netip.Addr {
 		}
 		source, _ := netip.ParseAddrPort(conn.LocalAddr().String())
 		_ = conn.Close()
+		if table, _ := hostaddr.Read(); table.Floats(source.Addr()) { // the machine has no other address
+			continue
+		}
 		if ip := source.Addr(); local || !ip.IsLoopback() && ip.Zone() == "" {
 			return ip
 		}
@@ -137,6 +141,9 @@ func (n *Node) metaAddresses() (addresses []string) {
 // checkAddress fails if this node still runs elsewhere, at its previous address or at the one that it advertises. It
 // warns of an address that other nodes will hardly reach. The node's server must be running.
 func (n *Node) checkAddress(bound net.Addr) error {
+	if err := n.checkNotFloating(n.address, n.onHost); err != nil {
+		return err
+	}
 	if last := n.directory.recorded(n.id.Node); last != "" && last != n.address {
 		if _, err := n.greeter.checkAlone(last); err != nil {
 			return err
@@ -157,6 +164,21 @@ func (n *Node) checkAddress(bound net.Addr) error {
 	if local && slices.ContainsFunc(append(n.metaAddresses(), n.address), remote) {
 		n.log.Warn("this node uses a loopback address, which other machines cannot reach; check --advertise, "+
 			"--listen and /etc/hosts", "address", n.address, "listen", bound.String())
+	}
+	return nil
+}
+
+// checkNotFloating refuses an address of --listen or --advertise that may be another node's at any time.
+func (n *Node) checkNotFloating(addresses ...string) error {
+	record, _ := n.directory.group(dc.MetaGroup)
+	for _, address := range addresses {
+		own, _ := netip.ParseAddrPort(address)
+		for _, floating := range record.GetAddresses() {
+			if !floating.Withheld && floating.Ip == own.Addr().Unmap().String() {
+				return dc.Errorf(dc.Invalid, "configure", address, "it is a floating address of the cluster; give "+
+					"--listen and --advertise an address of this machine's own")
+			}
+		}
 	}
 	return nil
 }

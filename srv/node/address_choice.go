@@ -6,6 +6,8 @@ import (
 	"net/netip"
 	"regexp"
 	"slices"
+
+	"missingos/srv/internal/hostaddr"
 )
 
 // A basis says why an address was chosen. Later ones are better.
@@ -41,12 +43,14 @@ var localBridge = regexp.MustCompile(
 func interfaceIPs() (m machineIPs) {
 	var noCarrier []netip.Addr
 	interfaces, _ := net.Interfaces() // on failure, the machine counts as having none
+	table, _ := hostaddr.Read()
 	for _, i := range interfaces {
 		addrs, _ := i.Addrs()
 		for _, a := range addrs {
 			p, err := netip.ParsePrefix(a.String())
 			switch {
 			case err != nil || !p.Addr().IsGlobalUnicast() || i.Flags&net.FlagUp == 0:
+			case table.Floats(p.Addr()):
 			case localBridge.MatchString(i.Name):
 				m.bridges = append(m.bridges, p.Addr())
 			case i.Flags&net.FlagRunning != 0:

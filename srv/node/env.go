@@ -35,7 +35,11 @@ func (n *Node) newEnv() *tree.Env {
 		Fanout:    &tree.Fanout{Self: n.id.Node, OnNode: n.client.OnNode, Members: members.Members},
 		Directory: members, Replicas: replicasView{n},
 		Map: n.directory.snapshot, Writable: n.directory.takers, ReportedLinks: n.links.reported,
-		Removed: n.directory.removed,
+		Removed: n.directory.removed, MapChanged: n.directory.changes,
+		MetaRecord: func() *dcpb.MetaMapGroup {
+			record, _ := n.directory.group(dc.MetaGroup)
+			return record
+		},
 		KnownStatus: func() *dcpb.AdminStatusReply {
 			reply := n.newStatus()
 			n.knownStatus(reply)

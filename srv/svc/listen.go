@@ -40,6 +40,11 @@ func (d *DNS) Listen(address string) (*Listener, error) {
 	return d.serve(tcp, udp)
 }
 
+// Serve is [DNS.Listen] with sockets that are open. It takes them over.
+func (d *DNS) Serve(tcp net.Listener, udp net.PacketConn) (*Listener, error) {
+	return d.serve(tcp, udp)
+}
+
 func (d *DNS) serve(tcp net.Listener, udp net.PacketConn) (_ *Listener, err error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	l := &Listener{address: tcp.Addr().String(), cancel: cancel, tcp: tcp, udp: udp}

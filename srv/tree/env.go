@@ -94,6 +94,10 @@ type Env struct {
 	ReplicasOf func(kind string) Replicas
 	// Map is the whole cluster map. It is shared and must not be changed.
 	Map func() *dcpb.MetaMap
+	// MetaRecord is the record of the meta group in the map, or nil. Unlike Map, it takes no time in a large cluster.
+	MetaRecord func() *dcpb.MetaMapGroup
+	// MapChanged gives a channel that is closed at the next change of the map.
+	MapChanged func() <-chan struct{}
 	// Removed tells whether a node has been removed, or shut out by a recovery.
 	Removed func(dc.NodeID) bool
 	// Writable lists by id the nodes that new data may be placed on. The list is shared and must not be changed.

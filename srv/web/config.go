@@ -36,7 +36,7 @@ type Config struct {
 	LoginRequired bool
 	// CertFile and KeyFile, in PEM, make the listener speak TLS. They are read again when they change.
 	CertFile, KeyFile string
-	// Listener, if set, is used in place of Address (tests).
+	// Listener, if set, is used in place of Address.
 	Listener net.Listener
 }
 

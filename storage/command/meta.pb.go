@@ -72,7 +72,7 @@ func (x MetaAuthority_Phase) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MetaAuthority_Phase.Descriptor instead.
 func (MetaAuthority_Phase) EnumDescriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{22, 0}
+	return file_meta_proto_rawDescGZIP(), []int{25, 0}
 }
 
 type MetaNode_State int32
@@ -121,7 +121,7 @@ func (x MetaNode_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MetaNode_State.Descriptor instead.
 func (MetaNode_State) EnumDescriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{23, 0}
+	return file_meta_proto_rawDescGZIP(), []int{26, 0}
 }
 
 // MetaCommand is one replicated command.
@@ -156,6 +156,7 @@ type MetaCommand struct {
 	//	*MetaCommand_RevokeToken
 	//	*MetaCommand_EndRestore
 	//	*MetaCommand_SetReplicas
+	//	*MetaCommand_ChangeAddress
 	Op            isMetaCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -439,6 +440,15 @@ func (x *MetaCommand) GetSetReplicas() *MetaSetReplicas {
 	return nil
 }
 
+func (x *MetaCommand) GetChangeAddress() *MetaChangeAddress {
+	if x != nil {
+		if x, ok := x.Op.(*MetaCommand_ChangeAddress); ok {
+			return x.ChangeAddress
+		}
+	}
+	return nil
+}
+
 type isMetaCommand_Op interface {
 	isMetaCommand_Op()
 }
@@ -547,6 +557,10 @@ type MetaCommand_SetReplicas struct {
 	SetReplicas *MetaSetReplicas `protobuf:"bytes,100,opt,name=set_replicas,json=setReplicas,proto3,oneof"` // behind the gate of 0.14
 }
 
+type MetaCommand_ChangeAddress struct {
+	ChangeAddress *MetaChangeAddress `protobuf:"bytes,110,opt,name=change_address,json=changeAddress,proto3,oneof"` // behind the gate of 0.16
+}
+
 func (*MetaCommand_RecordKey) isMetaCommand_Op() {}
 
 func (*MetaCommand_BeginRotation) isMetaCommand_Op() {}
@@ -599,6 +613,318 @@ func (*MetaCommand_EndRestore) isMetaCommand_Op() {}
 
 func (*MetaCommand_SetReplicas) isMetaCommand_Op() {}
 
+func (*MetaCommand_ChangeAddress) isMetaCommand_Op() {}
+
+// MetaChangeAddress changes one of MetaGroup.addresses. The result is the record of the meta group.
+type MetaChangeAddress struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Ip    string                 `protobuf:"bytes,1,opt,name=ip,proto3" json:"ip,omitempty"`
+	// Types that are valid to be assigned to Change:
+	//
+	//	*MetaChangeAddress_Add
+	//	*MetaChangeAddress_Remove
+	//	*MetaChangeAddress_Assign
+	//	*MetaChangeAddress_LengthenEpoch
+	//	*MetaChangeAddress_EndLongLease
+	Change        isMetaChangeAddress_Change `protobuf_oneof:"change"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaChangeAddress) Reset() {
+	*x = MetaChangeAddress{}
+	mi := &file_meta_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaChangeAddress) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaChangeAddress) ProtoMessage() {}
+
+func (x *MetaChangeAddress) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaChangeAddress.ProtoReflect.Descriptor instead.
+func (*MetaChangeAddress) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *MetaChangeAddress) GetIp() string {
+	if x != nil {
+		return x.Ip
+	}
+	return ""
+}
+
+func (x *MetaChangeAddress) GetChange() isMetaChangeAddress_Change {
+	if x != nil {
+		return x.Change
+	}
+	return nil
+}
+
+func (x *MetaChangeAddress) GetAdd() *MetaAddress {
+	if x != nil {
+		if x, ok := x.Change.(*MetaChangeAddress_Add); ok {
+			return x.Add
+		}
+	}
+	return nil
+}
+
+func (x *MetaChangeAddress) GetRemove() bool {
+	if x != nil {
+		if x, ok := x.Change.(*MetaChangeAddress_Remove); ok {
+			return x.Remove
+		}
+	}
+	return false
+}
+
+func (x *MetaChangeAddress) GetAssign() *MetaAssignAddress {
+	if x != nil {
+		if x, ok := x.Change.(*MetaChangeAddress_Assign); ok {
+			return x.Assign
+		}
+	}
+	return nil
+}
+
+func (x *MetaChangeAddress) GetLengthenEpoch() uint64 {
+	if x != nil {
+		if x, ok := x.Change.(*MetaChangeAddress_LengthenEpoch); ok {
+			return x.LengthenEpoch
+		}
+	}
+	return 0
+}
+
+func (x *MetaChangeAddress) GetEndLongLease() uint64 {
+	if x != nil {
+		if x, ok := x.Change.(*MetaChangeAddress_EndLongLease); ok {
+			return x.EndLongLease
+		}
+	}
+	return 0
+}
+
+type isMetaChangeAddress_Change interface {
+	isMetaChangeAddress_Change()
+}
+
+type MetaChangeAddress_Add struct {
+	Add *MetaAddress `protobuf:"bytes,2,opt,name=add,proto3,oneof"` // sets bits, service and service_uid, and ends withheld and removing
+}
+
+type MetaChangeAddress_Remove struct {
+	Remove bool `protobuf:"varint,3,opt,name=remove,proto3,oneof"` // sets removing
+}
+
+type MetaChangeAddress_Assign struct {
+	Assign *MetaAssignAddress `protobuf:"bytes,4,opt,name=assign,proto3,oneof"`
+}
+
+type MetaChangeAddress_LengthenEpoch struct {
+	LengthenEpoch uint64 `protobuf:"varint,5,opt,name=lengthen_epoch,json=lengthenEpoch,proto3,oneof"` // sets long_lease, if the address has this epoch
+}
+
+type MetaChangeAddress_EndLongLease struct {
+	EndLongLease uint64 `protobuf:"varint,6,opt,name=end_long_lease,json=endLongLease,proto3,oneof"` // clears long_lease, if it has this value
+}
+
+func (*MetaChangeAddress_Add) isMetaChangeAddress_Change() {}
+
+func (*MetaChangeAddress_Remove) isMetaChangeAddress_Change() {}
+
+func (*MetaChangeAddress_Assign) isMetaChangeAddress_Change() {}
+
+func (*MetaChangeAddress_LengthenEpoch) isMetaChangeAddress_Change() {}
+
+func (*MetaChangeAddress_EndLongLease) isMetaChangeAddress_Change() {}
+
+// MetaAssignAddress begins a new epoch, if the address has if_epoch. No machine has the address at that moment. The
+// record of one that is being removed is deleted instead.
+type MetaAssignAddress struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	IfEpoch       uint64                 `protobuf:"varint,1,opt,name=if_epoch,json=ifEpoch,proto3" json:"if_epoch,omitempty"`
+	Holder        uint64                 `protobuf:"varint,2,opt,name=holder,proto3" json:"holder,omitempty"`
+	ServiceUid    *uint32                `protobuf:"varint,3,opt,name=service_uid,json=serviceUid,proto3,oneof" json:"service_uid,omitempty"` // is recorded if there is none yet
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaAssignAddress) Reset() {
+	*x = MetaAssignAddress{}
+	mi := &file_meta_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaAssignAddress) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaAssignAddress) ProtoMessage() {}
+
+func (x *MetaAssignAddress) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaAssignAddress.ProtoReflect.Descriptor instead.
+func (*MetaAssignAddress) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *MetaAssignAddress) GetIfEpoch() uint64 {
+	if x != nil {
+		return x.IfEpoch
+	}
+	return 0
+}
+
+func (x *MetaAssignAddress) GetHolder() uint64 {
+	if x != nil {
+		return x.Holder
+	}
+	return 0
+}
+
+func (x *MetaAssignAddress) GetServiceUid() uint32 {
+	if x != nil && x.ServiceUid != nil {
+		return *x.ServiceUid
+	}
+	return 0
+}
+
+// MetaAddress is a floating address (docs/design/addresses.md).
+type MetaAddress struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ip            string                 `protobuf:"bytes,1,opt,name=ip,proto3" json:"ip,omitempty"`
+	Bits          uint32                 `protobuf:"varint,2,opt,name=bits,proto3" json:"bits,omitempty"`                                     // of its subnet
+	Service       string                 `protobuf:"bytes,3,opt,name=service,proto3" json:"service,omitempty"`                                // empty if it is for the cluster's endpoints
+	ServiceUid    *uint32                `protobuf:"varint,4,opt,name=service_uid,json=serviceUid,proto3,oneof" json:"service_uid,omitempty"` // the owner of that service, once it has been seen
+	Holder        uint64                 `protobuf:"varint,5,opt,name=holder,proto3" json:"holder,omitempty"`                                 // the only node that may get a lease; 0: none
+	Epoch         uint64                 `protobuf:"varint,6,opt,name=epoch,proto3" json:"epoch,omitempty"`                                   // raft index of the last assignment
+	LongLease     uint64                 `protobuf:"varint,7,opt,name=long_lease,json=longLease,proto3" json:"long_lease,omitempty"`          // raft index at which a lease for a restart was last granted; 0: none can be running
+	Withheld      bool                   `protobuf:"varint,8,opt,name=withheld,proto3" json:"withheld,omitempty"`                             // it comes from a backup, and the old cluster may still have it
+	Removing      bool                   `protobuf:"varint,9,opt,name=removing,proto3" json:"removing,omitempty"`                             // the record goes when the lease has ended
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaAddress) Reset() {
+	*x = MetaAddress{}
+	mi := &file_meta_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaAddress) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaAddress) ProtoMessage() {}
+
+func (x *MetaAddress) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaAddress.ProtoReflect.Descriptor instead.
+func (*MetaAddress) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *MetaAddress) GetIp() string {
+	if x != nil {
+		return x.Ip
+	}
+	return ""
+}
+
+func (x *MetaAddress) GetBits() uint32 {
+	if x != nil {
+		return x.Bits
+	}
+	return 0
+}
+
+func (x *MetaAddress) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *MetaAddress) GetServiceUid() uint32 {
+	if x != nil && x.ServiceUid != nil {
+		return *x.ServiceUid
+	}
+	return 0
+}
+
+func (x *MetaAddress) GetHolder() uint64 {
+	if x != nil {
+		return x.Holder
+	}
+	return 0
+}
+
+func (x *MetaAddress) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *MetaAddress) GetLongLease() uint64 {
+	if x != nil {
+		return x.LongLease
+	}
+	return 0
+}
+
+func (x *MetaAddress) GetWithheld() bool {
+	if x != nil {
+		return x.Withheld
+	}
+	return false
+}
+
+func (x *MetaAddress) GetRemoving() bool {
+	if x != nil {
+		return x.Removing
+	}
+	return false
+}
+
 // MetaSetReplicas sets how many replicas every group should have.
 type MetaSetReplicas struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -610,7 +936,7 @@ type MetaSetReplicas struct {
 
 func (x *MetaSetReplicas) Reset() {
 	*x = MetaSetReplicas{}
-	mi := &file_meta_proto_msgTypes[1]
+	mi := &file_meta_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -622,7 +948,7 @@ func (x *MetaSetReplicas) String() string {
 func (*MetaSetReplicas) ProtoMessage() {}
 
 func (x *MetaSetReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[1]
+	mi := &file_meta_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -635,7 +961,7 @@ func (x *MetaSetReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSetReplicas.ProtoReflect.Descriptor instead.
 func (*MetaSetReplicas) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{1}
+	return file_meta_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *MetaSetReplicas) GetFixed() uint32 {
@@ -660,7 +986,7 @@ type MetaEndRestore struct {
 
 func (x *MetaEndRestore) Reset() {
 	*x = MetaEndRestore{}
-	mi := &file_meta_proto_msgTypes[2]
+	mi := &file_meta_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -672,7 +998,7 @@ func (x *MetaEndRestore) String() string {
 func (*MetaEndRestore) ProtoMessage() {}
 
 func (x *MetaEndRestore) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[2]
+	mi := &file_meta_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -685,7 +1011,7 @@ func (x *MetaEndRestore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaEndRestore.ProtoReflect.Descriptor instead.
 func (*MetaEndRestore) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{2}
+	return file_meta_proto_rawDescGZIP(), []int{5}
 }
 
 // MetaInit makes the cluster: its first node and its groups, each to be bootstrapped by that node. Again with the same cluster it does nothing.
@@ -704,7 +1030,7 @@ type MetaInit struct {
 
 func (x *MetaInit) Reset() {
 	*x = MetaInit{}
-	mi := &file_meta_proto_msgTypes[3]
+	mi := &file_meta_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -716,7 +1042,7 @@ func (x *MetaInit) String() string {
 func (*MetaInit) ProtoMessage() {}
 
 func (x *MetaInit) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[3]
+	mi := &file_meta_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -729,7 +1055,7 @@ func (x *MetaInit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaInit.ProtoReflect.Descriptor instead.
 func (*MetaInit) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{3}
+	return file_meta_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *MetaInit) GetCluster() string {
@@ -791,7 +1117,7 @@ type MetaFinalize struct {
 
 func (x *MetaFinalize) Reset() {
 	*x = MetaFinalize{}
-	mi := &file_meta_proto_msgTypes[4]
+	mi := &file_meta_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -803,7 +1129,7 @@ func (x *MetaFinalize) String() string {
 func (*MetaFinalize) ProtoMessage() {}
 
 func (x *MetaFinalize) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[4]
+	mi := &file_meta_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -816,7 +1142,7 @@ func (x *MetaFinalize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaFinalize.ProtoReflect.Descriptor instead.
 func (*MetaFinalize) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{4}
+	return file_meta_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *MetaFinalize) GetFormat() string {
@@ -842,7 +1168,7 @@ type MetaMintToken struct {
 
 func (x *MetaMintToken) Reset() {
 	*x = MetaMintToken{}
-	mi := &file_meta_proto_msgTypes[5]
+	mi := &file_meta_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -854,7 +1180,7 @@ func (x *MetaMintToken) String() string {
 func (*MetaMintToken) ProtoMessage() {}
 
 func (x *MetaMintToken) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[5]
+	mi := &file_meta_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -867,7 +1193,7 @@ func (x *MetaMintToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMintToken.ProtoReflect.Descriptor instead.
 func (*MetaMintToken) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{5}
+	return file_meta_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *MetaMintToken) GetHash() []byte {
@@ -929,7 +1255,7 @@ type MetaRevokeToken struct {
 
 func (x *MetaRevokeToken) Reset() {
 	*x = MetaRevokeToken{}
-	mi := &file_meta_proto_msgTypes[6]
+	mi := &file_meta_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -941,7 +1267,7 @@ func (x *MetaRevokeToken) String() string {
 func (*MetaRevokeToken) ProtoMessage() {}
 
 func (x *MetaRevokeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[6]
+	mi := &file_meta_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -954,7 +1280,7 @@ func (x *MetaRevokeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRevokeToken.ProtoReflect.Descriptor instead.
 func (*MetaRevokeToken) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{6}
+	return file_meta_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *MetaRevokeToken) GetId() string {
@@ -978,7 +1304,7 @@ type MetaAdmit struct {
 
 func (x *MetaAdmit) Reset() {
 	*x = MetaAdmit{}
-	mi := &file_meta_proto_msgTypes[7]
+	mi := &file_meta_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -990,7 +1316,7 @@ func (x *MetaAdmit) String() string {
 func (*MetaAdmit) ProtoMessage() {}
 
 func (x *MetaAdmit) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[7]
+	mi := &file_meta_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1003,7 +1329,7 @@ func (x *MetaAdmit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaAdmit.ProtoReflect.Descriptor instead.
 func (*MetaAdmit) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{7}
+	return file_meta_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *MetaAdmit) GetHash() []byte {
@@ -1054,7 +1380,7 @@ type MetaRegister struct {
 
 func (x *MetaRegister) Reset() {
 	*x = MetaRegister{}
-	mi := &file_meta_proto_msgTypes[8]
+	mi := &file_meta_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1066,7 +1392,7 @@ func (x *MetaRegister) String() string {
 func (*MetaRegister) ProtoMessage() {}
 
 func (x *MetaRegister) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[8]
+	mi := &file_meta_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1079,7 +1405,7 @@ func (x *MetaRegister) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRegister.ProtoReflect.Descriptor instead.
 func (*MetaRegister) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{8}
+	return file_meta_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *MetaRegister) GetNode() uint64 {
@@ -1123,7 +1449,7 @@ type MetaSetNode struct {
 
 func (x *MetaSetNode) Reset() {
 	*x = MetaSetNode{}
-	mi := &file_meta_proto_msgTypes[9]
+	mi := &file_meta_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1135,7 +1461,7 @@ func (x *MetaSetNode) String() string {
 func (*MetaSetNode) ProtoMessage() {}
 
 func (x *MetaSetNode) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[9]
+	mi := &file_meta_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1148,7 +1474,7 @@ func (x *MetaSetNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSetNode.ProtoReflect.Descriptor instead.
 func (*MetaSetNode) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{9}
+	return file_meta_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *MetaSetNode) GetNode() uint64 {
@@ -1190,7 +1516,7 @@ type MetaRemoveNode struct {
 
 func (x *MetaRemoveNode) Reset() {
 	*x = MetaRemoveNode{}
-	mi := &file_meta_proto_msgTypes[10]
+	mi := &file_meta_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1202,7 +1528,7 @@ func (x *MetaRemoveNode) String() string {
 func (*MetaRemoveNode) ProtoMessage() {}
 
 func (x *MetaRemoveNode) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[10]
+	mi := &file_meta_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1215,7 +1541,7 @@ func (x *MetaRemoveNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRemoveNode.ProtoReflect.Descriptor instead.
 func (*MetaRemoveNode) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{10}
+	return file_meta_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *MetaRemoveNode) GetNode() uint64 {
@@ -1243,7 +1569,7 @@ type MetaRecordKey struct {
 
 func (x *MetaRecordKey) Reset() {
 	*x = MetaRecordKey{}
-	mi := &file_meta_proto_msgTypes[11]
+	mi := &file_meta_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1255,7 +1581,7 @@ func (x *MetaRecordKey) String() string {
 func (*MetaRecordKey) ProtoMessage() {}
 
 func (x *MetaRecordKey) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[11]
+	mi := &file_meta_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1268,7 +1594,7 @@ func (x *MetaRecordKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRecordKey.ProtoReflect.Descriptor instead.
 func (*MetaRecordKey) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{11}
+	return file_meta_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *MetaRecordKey) GetNode() uint64 {
@@ -1294,7 +1620,7 @@ type MetaBeginRotation struct {
 
 func (x *MetaBeginRotation) Reset() {
 	*x = MetaBeginRotation{}
-	mi := &file_meta_proto_msgTypes[12]
+	mi := &file_meta_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1306,7 +1632,7 @@ func (x *MetaBeginRotation) String() string {
 func (*MetaBeginRotation) ProtoMessage() {}
 
 func (x *MetaBeginRotation) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[12]
+	mi := &file_meta_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1319,7 +1645,7 @@ func (x *MetaBeginRotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaBeginRotation.ProtoReflect.Descriptor instead.
 func (*MetaBeginRotation) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{12}
+	return file_meta_proto_rawDescGZIP(), []int{15}
 }
 
 // MetaAdvanceRotation ends the present phase of a rotation.
@@ -1336,7 +1662,7 @@ type MetaAdvanceRotation struct {
 
 func (x *MetaAdvanceRotation) Reset() {
 	*x = MetaAdvanceRotation{}
-	mi := &file_meta_proto_msgTypes[13]
+	mi := &file_meta_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1348,7 +1674,7 @@ func (x *MetaAdvanceRotation) String() string {
 func (*MetaAdvanceRotation) ProtoMessage() {}
 
 func (x *MetaAdvanceRotation) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[13]
+	mi := &file_meta_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1361,7 +1687,7 @@ func (x *MetaAdvanceRotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaAdvanceRotation.ProtoReflect.Descriptor instead.
 func (*MetaAdvanceRotation) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{13}
+	return file_meta_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MetaAdvanceRotation) GetIfEpoch() uint64 {
@@ -1406,7 +1732,7 @@ type MetaPlace struct {
 
 func (x *MetaPlace) Reset() {
 	*x = MetaPlace{}
-	mi := &file_meta_proto_msgTypes[14]
+	mi := &file_meta_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1418,7 +1744,7 @@ func (x *MetaPlace) String() string {
 func (*MetaPlace) ProtoMessage() {}
 
 func (x *MetaPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[14]
+	mi := &file_meta_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1431,7 +1757,7 @@ func (x *MetaPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaPlace.ProtoReflect.Descriptor instead.
 func (*MetaPlace) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{14}
+	return file_meta_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MetaPlace) GetGroup() uint64 {
@@ -1479,7 +1805,7 @@ type MetaGroupStarted struct {
 
 func (x *MetaGroupStarted) Reset() {
 	*x = MetaGroupStarted{}
-	mi := &file_meta_proto_msgTypes[15]
+	mi := &file_meta_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1491,7 +1817,7 @@ func (x *MetaGroupStarted) String() string {
 func (*MetaGroupStarted) ProtoMessage() {}
 
 func (x *MetaGroupStarted) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[15]
+	mi := &file_meta_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1504,7 +1830,7 @@ func (x *MetaGroupStarted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroupStarted.ProtoReflect.Descriptor instead.
 func (*MetaGroupStarted) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{15}
+	return file_meta_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *MetaGroupStarted) GetGroup() uint64 {
@@ -1528,7 +1854,7 @@ type MetaCreateDescriptor struct {
 
 func (x *MetaCreateDescriptor) Reset() {
 	*x = MetaCreateDescriptor{}
-	mi := &file_meta_proto_msgTypes[16]
+	mi := &file_meta_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1540,7 +1866,7 @@ func (x *MetaCreateDescriptor) String() string {
 func (*MetaCreateDescriptor) ProtoMessage() {}
 
 func (x *MetaCreateDescriptor) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[16]
+	mi := &file_meta_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1553,7 +1879,7 @@ func (x *MetaCreateDescriptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaCreateDescriptor.ProtoReflect.Descriptor instead.
 func (*MetaCreateDescriptor) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{16}
+	return file_meta_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *MetaCreateDescriptor) GetKind() string {
@@ -1609,7 +1935,7 @@ type MetaMarkDropping struct {
 
 func (x *MetaMarkDropping) Reset() {
 	*x = MetaMarkDropping{}
-	mi := &file_meta_proto_msgTypes[17]
+	mi := &file_meta_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1621,7 +1947,7 @@ func (x *MetaMarkDropping) String() string {
 func (*MetaMarkDropping) ProtoMessage() {}
 
 func (x *MetaMarkDropping) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[17]
+	mi := &file_meta_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1634,7 +1960,7 @@ func (x *MetaMarkDropping) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMarkDropping.ProtoReflect.Descriptor instead.
 func (*MetaMarkDropping) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{17}
+	return file_meta_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *MetaMarkDropping) GetKind() string {
@@ -1661,7 +1987,7 @@ type MetaRemoveDescriptor struct {
 
 func (x *MetaRemoveDescriptor) Reset() {
 	*x = MetaRemoveDescriptor{}
-	mi := &file_meta_proto_msgTypes[18]
+	mi := &file_meta_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1673,7 +1999,7 @@ func (x *MetaRemoveDescriptor) String() string {
 func (*MetaRemoveDescriptor) ProtoMessage() {}
 
 func (x *MetaRemoveDescriptor) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[18]
+	mi := &file_meta_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1686,7 +2012,7 @@ func (x *MetaRemoveDescriptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRemoveDescriptor.ProtoReflect.Descriptor instead.
 func (*MetaRemoveDescriptor) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{18}
+	return file_meta_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *MetaRemoveDescriptor) GetKind() string {
@@ -1720,7 +2046,7 @@ type MetaSetPerm struct {
 
 func (x *MetaSetPerm) Reset() {
 	*x = MetaSetPerm{}
-	mi := &file_meta_proto_msgTypes[19]
+	mi := &file_meta_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1732,7 +2058,7 @@ func (x *MetaSetPerm) String() string {
 func (*MetaSetPerm) ProtoMessage() {}
 
 func (x *MetaSetPerm) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[19]
+	mi := &file_meta_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1745,7 +2071,7 @@ func (x *MetaSetPerm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSetPerm.ProtoReflect.Descriptor instead.
 func (*MetaSetPerm) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{19}
+	return file_meta_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *MetaSetPerm) GetKind() string {
@@ -1816,7 +2142,7 @@ type MetaResult struct {
 
 func (x *MetaResult) Reset() {
 	*x = MetaResult{}
-	mi := &file_meta_proto_msgTypes[20]
+	mi := &file_meta_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1828,7 +2154,7 @@ func (x *MetaResult) String() string {
 func (*MetaResult) ProtoMessage() {}
 
 func (x *MetaResult) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[20]
+	mi := &file_meta_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1841,7 +2167,7 @@ func (x *MetaResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaResult.ProtoReflect.Descriptor instead.
 func (*MetaResult) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{20}
+	return file_meta_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *MetaResult) GetNode() *MetaNode {
@@ -1885,7 +2211,7 @@ type MetaCluster struct {
 
 func (x *MetaCluster) Reset() {
 	*x = MetaCluster{}
-	mi := &file_meta_proto_msgTypes[21]
+	mi := &file_meta_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1897,7 +2223,7 @@ func (x *MetaCluster) String() string {
 func (*MetaCluster) ProtoMessage() {}
 
 func (x *MetaCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[21]
+	mi := &file_meta_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1910,7 +2236,7 @@ func (x *MetaCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaCluster.ProtoReflect.Descriptor instead.
 func (*MetaCluster) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{21}
+	return file_meta_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *MetaCluster) GetCluster() string {
@@ -2004,7 +2330,7 @@ type MetaAuthority struct {
 
 func (x *MetaAuthority) Reset() {
 	*x = MetaAuthority{}
-	mi := &file_meta_proto_msgTypes[22]
+	mi := &file_meta_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2016,7 +2342,7 @@ func (x *MetaAuthority) String() string {
 func (*MetaAuthority) ProtoMessage() {}
 
 func (x *MetaAuthority) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[22]
+	mi := &file_meta_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2029,7 +2355,7 @@ func (x *MetaAuthority) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaAuthority.ProtoReflect.Descriptor instead.
 func (*MetaAuthority) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{22}
+	return file_meta_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MetaAuthority) GetPhase() MetaAuthority_Phase {
@@ -2088,7 +2414,7 @@ type MetaNode struct {
 
 func (x *MetaNode) Reset() {
 	*x = MetaNode{}
-	mi := &file_meta_proto_msgTypes[23]
+	mi := &file_meta_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2100,7 +2426,7 @@ func (x *MetaNode) String() string {
 func (*MetaNode) ProtoMessage() {}
 
 func (x *MetaNode) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[23]
+	mi := &file_meta_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2113,7 +2439,7 @@ func (x *MetaNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaNode.ProtoReflect.Descriptor instead.
 func (*MetaNode) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{23}
+	return file_meta_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *MetaNode) GetId() uint64 {
@@ -2217,7 +2543,7 @@ type MetaToken struct {
 
 func (x *MetaToken) Reset() {
 	*x = MetaToken{}
-	mi := &file_meta_proto_msgTypes[24]
+	mi := &file_meta_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2229,7 +2555,7 @@ func (x *MetaToken) String() string {
 func (*MetaToken) ProtoMessage() {}
 
 func (x *MetaToken) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[24]
+	mi := &file_meta_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2242,7 +2568,7 @@ func (x *MetaToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaToken.ProtoReflect.Descriptor instead.
 func (*MetaToken) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{24}
+	return file_meta_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *MetaToken) GetExpiresMs() int64 {
@@ -2317,14 +2643,15 @@ type MetaGroup struct {
 	Restoring     string                 `protobuf:"bytes,90,opt,name=restoring,proto3" json:"restoring,omitempty"`                                // only of the meta group: CLUSTER/ID of the backup whose blocks are not all back
 	FixedReplicas uint32                 `protobuf:"varint,100,opt,name=fixed_replicas,json=fixedReplicas,proto3" json:"fixed_replicas,omitempty"` // only of the meta group: an administrator's choice of want; 0: by the cluster's size
 	// Only of the meta group, and only in a cluster that 0.16 has restored: the names that full members have had before.
-	FormerMembers []string `protobuf:"bytes,110,rep,name=former_members,json=formerMembers,proto3" json:"former_members,omitempty"`
+	FormerMembers []string       `protobuf:"bytes,110,rep,name=former_members,json=formerMembers,proto3" json:"former_members,omitempty"`
+	Addresses     []*MetaAddress `protobuf:"bytes,111,rep,name=addresses,proto3" json:"addresses,omitempty"` // only of the meta group; behind the gate of 0.16
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MetaGroup) Reset() {
 	*x = MetaGroup{}
-	mi := &file_meta_proto_msgTypes[25]
+	mi := &file_meta_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2336,7 +2663,7 @@ func (x *MetaGroup) String() string {
 func (*MetaGroup) ProtoMessage() {}
 
 func (x *MetaGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[25]
+	mi := &file_meta_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2349,7 +2676,7 @@ func (x *MetaGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroup.ProtoReflect.Descriptor instead.
 func (*MetaGroup) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{25}
+	return file_meta_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *MetaGroup) GetId() uint64 {
@@ -2443,6 +2770,13 @@ func (x *MetaGroup) GetFormerMembers() []string {
 	return nil
 }
 
+func (x *MetaGroup) GetAddresses() []*MetaAddress {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
 // MetaDescriptor names a table or topic.
 type MetaDescriptor struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2463,7 +2797,7 @@ type MetaDescriptor struct {
 
 func (x *MetaDescriptor) Reset() {
 	*x = MetaDescriptor{}
-	mi := &file_meta_proto_msgTypes[26]
+	mi := &file_meta_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2475,7 +2809,7 @@ func (x *MetaDescriptor) String() string {
 func (*MetaDescriptor) ProtoMessage() {}
 
 func (x *MetaDescriptor) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[26]
+	mi := &file_meta_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2488,7 +2822,7 @@ func (x *MetaDescriptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaDescriptor.ProtoReflect.Descriptor instead.
 func (*MetaDescriptor) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{26}
+	return file_meta_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *MetaDescriptor) GetKind() string {
@@ -2582,7 +2916,7 @@ type MetaTrash struct {
 
 func (x *MetaTrash) Reset() {
 	*x = MetaTrash{}
-	mi := &file_meta_proto_msgTypes[27]
+	mi := &file_meta_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2594,7 +2928,7 @@ func (x *MetaTrash) String() string {
 func (*MetaTrash) ProtoMessage() {}
 
 func (x *MetaTrash) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[27]
+	mi := &file_meta_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2607,7 +2941,7 @@ func (x *MetaTrash) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaTrash.ProtoReflect.Descriptor instead.
 func (*MetaTrash) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{27}
+	return file_meta_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *MetaTrash) GetEntry() string {
@@ -2660,7 +2994,7 @@ type MetaEnterTrash struct {
 
 func (x *MetaEnterTrash) Reset() {
 	*x = MetaEnterTrash{}
-	mi := &file_meta_proto_msgTypes[28]
+	mi := &file_meta_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2672,7 +3006,7 @@ func (x *MetaEnterTrash) String() string {
 func (*MetaEnterTrash) ProtoMessage() {}
 
 func (x *MetaEnterTrash) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[28]
+	mi := &file_meta_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2685,7 +3019,7 @@ func (x *MetaEnterTrash) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaEnterTrash.ProtoReflect.Descriptor instead.
 func (*MetaEnterTrash) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{28}
+	return file_meta_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *MetaEnterTrash) GetKind() string {
@@ -2744,7 +3078,7 @@ type MetaLeaveTrash struct {
 
 func (x *MetaLeaveTrash) Reset() {
 	*x = MetaLeaveTrash{}
-	mi := &file_meta_proto_msgTypes[29]
+	mi := &file_meta_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2756,7 +3090,7 @@ func (x *MetaLeaveTrash) String() string {
 func (*MetaLeaveTrash) ProtoMessage() {}
 
 func (x *MetaLeaveTrash) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[29]
+	mi := &file_meta_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2769,7 +3103,7 @@ func (x *MetaLeaveTrash) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaLeaveTrash.ProtoReflect.Descriptor instead.
 func (*MetaLeaveTrash) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{29}
+	return file_meta_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *MetaLeaveTrash) GetKind() string {
@@ -2820,7 +3154,7 @@ type MetaLeftTrash struct {
 
 func (x *MetaLeftTrash) Reset() {
 	*x = MetaLeftTrash{}
-	mi := &file_meta_proto_msgTypes[30]
+	mi := &file_meta_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2832,7 +3166,7 @@ func (x *MetaLeftTrash) String() string {
 func (*MetaLeftTrash) ProtoMessage() {}
 
 func (x *MetaLeftTrash) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[30]
+	mi := &file_meta_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2845,7 +3179,7 @@ func (x *MetaLeftTrash) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaLeftTrash.ProtoReflect.Descriptor instead.
 func (*MetaLeftTrash) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{30}
+	return file_meta_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *MetaLeftTrash) GetKind() string {
@@ -2895,7 +3229,7 @@ type MetaAuth struct {
 
 func (x *MetaAuth) Reset() {
 	*x = MetaAuth{}
-	mi := &file_meta_proto_msgTypes[31]
+	mi := &file_meta_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2907,7 +3241,7 @@ func (x *MetaAuth) String() string {
 func (*MetaAuth) ProtoMessage() {}
 
 func (x *MetaAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[31]
+	mi := &file_meta_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2920,7 +3254,7 @@ func (x *MetaAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaAuth.ProtoReflect.Descriptor instead.
 func (*MetaAuth) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{31}
+	return file_meta_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *MetaAuth) GetVersion() uint64 {
@@ -3004,7 +3338,7 @@ type MetaIdentity struct {
 
 func (x *MetaIdentity) Reset() {
 	*x = MetaIdentity{}
-	mi := &file_meta_proto_msgTypes[32]
+	mi := &file_meta_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3016,7 +3350,7 @@ func (x *MetaIdentity) String() string {
 func (*MetaIdentity) ProtoMessage() {}
 
 func (x *MetaIdentity) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[32]
+	mi := &file_meta_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3029,7 +3363,7 @@ func (x *MetaIdentity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaIdentity.ProtoReflect.Descriptor instead.
 func (*MetaIdentity) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{32}
+	return file_meta_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *MetaIdentity) GetIssuer() string {
@@ -3064,7 +3398,7 @@ type MetaProtocol struct {
 
 func (x *MetaProtocol) Reset() {
 	*x = MetaProtocol{}
-	mi := &file_meta_proto_msgTypes[33]
+	mi := &file_meta_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3076,7 +3410,7 @@ func (x *MetaProtocol) String() string {
 func (*MetaProtocol) ProtoMessage() {}
 
 func (x *MetaProtocol) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[33]
+	mi := &file_meta_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3089,7 +3423,7 @@ func (x *MetaProtocol) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaProtocol.ProtoReflect.Descriptor instead.
 func (*MetaProtocol) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{33}
+	return file_meta_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *MetaProtocol) GetName() string {
@@ -3173,7 +3507,7 @@ type MetaCredential struct {
 
 func (x *MetaCredential) Reset() {
 	*x = MetaCredential{}
-	mi := &file_meta_proto_msgTypes[34]
+	mi := &file_meta_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3185,7 +3519,7 @@ func (x *MetaCredential) String() string {
 func (*MetaCredential) ProtoMessage() {}
 
 func (x *MetaCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[34]
+	mi := &file_meta_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3198,7 +3532,7 @@ func (x *MetaCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaCredential.ProtoReflect.Descriptor instead.
 func (*MetaCredential) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{34}
+	return file_meta_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *MetaCredential) GetProtocol() string {
@@ -3279,7 +3613,7 @@ type MetaUser struct {
 
 func (x *MetaUser) Reset() {
 	*x = MetaUser{}
-	mi := &file_meta_proto_msgTypes[35]
+	mi := &file_meta_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3291,7 +3625,7 @@ func (x *MetaUser) String() string {
 func (*MetaUser) ProtoMessage() {}
 
 func (x *MetaUser) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[35]
+	mi := &file_meta_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3304,7 +3638,7 @@ func (x *MetaUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaUser.ProtoReflect.Descriptor instead.
 func (*MetaUser) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{35}
+	return file_meta_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *MetaUser) GetName() string {
@@ -3403,7 +3737,7 @@ type MetaUserGroup struct {
 
 func (x *MetaUserGroup) Reset() {
 	*x = MetaUserGroup{}
-	mi := &file_meta_proto_msgTypes[36]
+	mi := &file_meta_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3415,7 +3749,7 @@ func (x *MetaUserGroup) String() string {
 func (*MetaUserGroup) ProtoMessage() {}
 
 func (x *MetaUserGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[36]
+	mi := &file_meta_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3428,7 +3762,7 @@ func (x *MetaUserGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaUserGroup.ProtoReflect.Descriptor instead.
 func (*MetaUserGroup) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{36}
+	return file_meta_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *MetaUserGroup) GetName() string {
@@ -3468,7 +3802,7 @@ type MetaChangeAuth struct {
 
 func (x *MetaChangeAuth) Reset() {
 	*x = MetaChangeAuth{}
-	mi := &file_meta_proto_msgTypes[37]
+	mi := &file_meta_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3480,7 +3814,7 @@ func (x *MetaChangeAuth) String() string {
 func (*MetaChangeAuth) ProtoMessage() {}
 
 func (x *MetaChangeAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[37]
+	mi := &file_meta_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3493,7 +3827,7 @@ func (x *MetaChangeAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaChangeAuth.ProtoReflect.Descriptor instead.
 func (*MetaChangeAuth) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{37}
+	return file_meta_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *MetaChangeAuth) GetIfVersion() uint64 {
@@ -3570,7 +3904,7 @@ type MetaLogin struct {
 
 func (x *MetaLogin) Reset() {
 	*x = MetaLogin{}
-	mi := &file_meta_proto_msgTypes[38]
+	mi := &file_meta_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3582,7 +3916,7 @@ func (x *MetaLogin) String() string {
 func (*MetaLogin) ProtoMessage() {}
 
 func (x *MetaLogin) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[38]
+	mi := &file_meta_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3595,7 +3929,7 @@ func (x *MetaLogin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaLogin.ProtoReflect.Descriptor instead.
 func (*MetaLogin) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{38}
+	return file_meta_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MetaLogin) GetNode() uint64 {
@@ -3724,7 +4058,7 @@ type MetaWebSession struct {
 
 func (x *MetaWebSession) Reset() {
 	*x = MetaWebSession{}
-	mi := &file_meta_proto_msgTypes[39]
+	mi := &file_meta_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3736,7 +4070,7 @@ func (x *MetaWebSession) String() string {
 func (*MetaWebSession) ProtoMessage() {}
 
 func (x *MetaWebSession) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[39]
+	mi := &file_meta_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3749,7 +4083,7 @@ func (x *MetaWebSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaWebSession.ProtoReflect.Descriptor instead.
 func (*MetaWebSession) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{39}
+	return file_meta_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *MetaWebSession) GetHash() []byte {
@@ -3827,7 +4161,7 @@ type MetaSecretKey struct {
 
 func (x *MetaSecretKey) Reset() {
 	*x = MetaSecretKey{}
-	mi := &file_meta_proto_msgTypes[40]
+	mi := &file_meta_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3839,7 +4173,7 @@ func (x *MetaSecretKey) String() string {
 func (*MetaSecretKey) ProtoMessage() {}
 
 func (x *MetaSecretKey) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[40]
+	mi := &file_meta_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3852,7 +4186,7 @@ func (x *MetaSecretKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSecretKey.ProtoReflect.Descriptor instead.
 func (*MetaSecretKey) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{40}
+	return file_meta_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *MetaSecretKey) GetId() uint64 {
@@ -3892,7 +4226,7 @@ type MetaSecret struct {
 
 func (x *MetaSecret) Reset() {
 	*x = MetaSecret{}
-	mi := &file_meta_proto_msgTypes[41]
+	mi := &file_meta_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3904,7 +4238,7 @@ func (x *MetaSecret) String() string {
 func (*MetaSecret) ProtoMessage() {}
 
 func (x *MetaSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[41]
+	mi := &file_meta_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3917,7 +4251,7 @@ func (x *MetaSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSecret.ProtoReflect.Descriptor instead.
 func (*MetaSecret) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{41}
+	return file_meta_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *MetaSecret) GetName() string {
@@ -3981,7 +4315,7 @@ type MetaPutSecret struct {
 
 func (x *MetaPutSecret) Reset() {
 	*x = MetaPutSecret{}
-	mi := &file_meta_proto_msgTypes[42]
+	mi := &file_meta_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3993,7 +4327,7 @@ func (x *MetaPutSecret) String() string {
 func (*MetaPutSecret) ProtoMessage() {}
 
 func (x *MetaPutSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[42]
+	mi := &file_meta_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4006,7 +4340,7 @@ func (x *MetaPutSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaPutSecret.ProtoReflect.Descriptor instead.
 func (*MetaPutSecret) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{42}
+	return file_meta_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *MetaPutSecret) GetSecret() *MetaSecret {
@@ -4035,7 +4369,7 @@ var File_meta_proto protoreflect.FileDescriptor
 const file_meta_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"meta.proto\x12\rdc.command.v1\"\xb7\r\n" +
+	"meta.proto\x12\rdc.command.v1\"\x82\x0e\n" +
 	"\vMetaCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12=\n" +
 	"\n" +
@@ -4073,8 +4407,36 @@ const file_meta_proto_rawDesc = "" +
 	"\frevoke_token\x18K \x01(\v2\x1e.dc.command.v1.MetaRevokeTokenH\x00R\vrevokeToken\x12@\n" +
 	"\vend_restore\x18Z \x01(\v2\x1d.dc.command.v1.MetaEndRestoreH\x00R\n" +
 	"endRestore\x12C\n" +
-	"\fset_replicas\x18d \x01(\v2\x1e.dc.command.v1.MetaSetReplicasH\x00R\vsetReplicasB\x04\n" +
-	"\x02op\"T\n" +
+	"\fset_replicas\x18d \x01(\v2\x1e.dc.command.v1.MetaSetReplicasH\x00R\vsetReplicas\x12I\n" +
+	"\x0echange_address\x18n \x01(\v2 .dc.command.v1.MetaChangeAddressH\x00R\rchangeAddressB\x04\n" +
+	"\x02op\"\x84\x02\n" +
+	"\x11MetaChangeAddress\x12\x0e\n" +
+	"\x02ip\x18\x01 \x01(\tR\x02ip\x12.\n" +
+	"\x03add\x18\x02 \x01(\v2\x1a.dc.command.v1.MetaAddressH\x00R\x03add\x12\x18\n" +
+	"\x06remove\x18\x03 \x01(\bH\x00R\x06remove\x12:\n" +
+	"\x06assign\x18\x04 \x01(\v2 .dc.command.v1.MetaAssignAddressH\x00R\x06assign\x12'\n" +
+	"\x0elengthen_epoch\x18\x05 \x01(\x04H\x00R\rlengthenEpoch\x12&\n" +
+	"\x0eend_long_lease\x18\x06 \x01(\x04H\x00R\fendLongLeaseB\b\n" +
+	"\x06change\"|\n" +
+	"\x11MetaAssignAddress\x12\x19\n" +
+	"\bif_epoch\x18\x01 \x01(\x04R\aifEpoch\x12\x16\n" +
+	"\x06holder\x18\x02 \x01(\x04R\x06holder\x12$\n" +
+	"\vservice_uid\x18\x03 \x01(\rH\x00R\n" +
+	"serviceUid\x88\x01\x01B\x0e\n" +
+	"\f_service_uid\"\x86\x02\n" +
+	"\vMetaAddress\x12\x0e\n" +
+	"\x02ip\x18\x01 \x01(\tR\x02ip\x12\x12\n" +
+	"\x04bits\x18\x02 \x01(\rR\x04bits\x12\x18\n" +
+	"\aservice\x18\x03 \x01(\tR\aservice\x12$\n" +
+	"\vservice_uid\x18\x04 \x01(\rH\x00R\n" +
+	"serviceUid\x88\x01\x01\x12\x16\n" +
+	"\x06holder\x18\x05 \x01(\x04R\x06holder\x12\x14\n" +
+	"\x05epoch\x18\x06 \x01(\x04R\x05epoch\x12\x1d\n" +
+	"\n" +
+	"long_lease\x18\a \x01(\x04R\tlongLease\x12\x1a\n" +
+	"\bwithheld\x18\b \x01(\bR\bwithheld\x12\x1a\n" +
+	"\bremoving\x18\t \x01(\bR\bremovingB\x0e\n" +
+	"\f_service_uid\"T\n" +
 	"\x0fMetaSetReplicas\x12\x19\n" +
 	"\x05fixed\x18\x01 \x01(\rH\x00R\x05fixed\x88\x01\x01\x12\x1c\n" +
 	"\tautomatic\x18\x02 \x01(\rR\tautomaticB\b\n" +
@@ -4248,7 +4610,7 @@ const file_meta_proto_rawDesc = "" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\b\n" +
-	"\x06_maker\"\xd9\x02\n" +
+	"\x06_maker\"\x93\x03\n" +
 	"\tMetaGroup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -4262,7 +4624,8 @@ const file_meta_proto_rawDesc = "" +
 	"\x06format\x18\x14 \x01(\tR\x06format\x12\x1c\n" +
 	"\trestoring\x18Z \x01(\tR\trestoring\x12%\n" +
 	"\x0efixed_replicas\x18d \x01(\rR\rfixedReplicas\x12%\n" +
-	"\x0eformer_members\x18n \x03(\tR\rformerMembers\"\x97\x02\n" +
+	"\x0eformer_members\x18n \x03(\tR\rformerMembers\x128\n" +
+	"\taddresses\x18o \x03(\v2\x1a.dc.command.v1.MetaAddressR\taddresses\"\x97\x02\n" +
 	"\x0eMetaDescriptor\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x0e\n" +
@@ -4437,118 +4800,125 @@ func file_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
+var file_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
 var file_meta_proto_goTypes = []any{
 	(MetaAuthority_Phase)(0),     // 0: dc.command.v1.MetaAuthority.Phase
 	(MetaNode_State)(0),          // 1: dc.command.v1.MetaNode.State
 	(*MetaCommand)(nil),          // 2: dc.command.v1.MetaCommand
-	(*MetaSetReplicas)(nil),      // 3: dc.command.v1.MetaSetReplicas
-	(*MetaEndRestore)(nil),       // 4: dc.command.v1.MetaEndRestore
-	(*MetaInit)(nil),             // 5: dc.command.v1.MetaInit
-	(*MetaFinalize)(nil),         // 6: dc.command.v1.MetaFinalize
-	(*MetaMintToken)(nil),        // 7: dc.command.v1.MetaMintToken
-	(*MetaRevokeToken)(nil),      // 8: dc.command.v1.MetaRevokeToken
-	(*MetaAdmit)(nil),            // 9: dc.command.v1.MetaAdmit
-	(*MetaRegister)(nil),         // 10: dc.command.v1.MetaRegister
-	(*MetaSetNode)(nil),          // 11: dc.command.v1.MetaSetNode
-	(*MetaRemoveNode)(nil),       // 12: dc.command.v1.MetaRemoveNode
-	(*MetaRecordKey)(nil),        // 13: dc.command.v1.MetaRecordKey
-	(*MetaBeginRotation)(nil),    // 14: dc.command.v1.MetaBeginRotation
-	(*MetaAdvanceRotation)(nil),  // 15: dc.command.v1.MetaAdvanceRotation
-	(*MetaPlace)(nil),            // 16: dc.command.v1.MetaPlace
-	(*MetaGroupStarted)(nil),     // 17: dc.command.v1.MetaGroupStarted
-	(*MetaCreateDescriptor)(nil), // 18: dc.command.v1.MetaCreateDescriptor
-	(*MetaMarkDropping)(nil),     // 19: dc.command.v1.MetaMarkDropping
-	(*MetaRemoveDescriptor)(nil), // 20: dc.command.v1.MetaRemoveDescriptor
-	(*MetaSetPerm)(nil),          // 21: dc.command.v1.MetaSetPerm
-	(*MetaResult)(nil),           // 22: dc.command.v1.MetaResult
-	(*MetaCluster)(nil),          // 23: dc.command.v1.MetaCluster
-	(*MetaAuthority)(nil),        // 24: dc.command.v1.MetaAuthority
-	(*MetaNode)(nil),             // 25: dc.command.v1.MetaNode
-	(*MetaToken)(nil),            // 26: dc.command.v1.MetaToken
-	(*MetaGroup)(nil),            // 27: dc.command.v1.MetaGroup
-	(*MetaDescriptor)(nil),       // 28: dc.command.v1.MetaDescriptor
-	(*MetaTrash)(nil),            // 29: dc.command.v1.MetaTrash
-	(*MetaEnterTrash)(nil),       // 30: dc.command.v1.MetaEnterTrash
-	(*MetaLeaveTrash)(nil),       // 31: dc.command.v1.MetaLeaveTrash
-	(*MetaLeftTrash)(nil),        // 32: dc.command.v1.MetaLeftTrash
-	(*MetaAuth)(nil),             // 33: dc.command.v1.MetaAuth
-	(*MetaIdentity)(nil),         // 34: dc.command.v1.MetaIdentity
-	(*MetaProtocol)(nil),         // 35: dc.command.v1.MetaProtocol
-	(*MetaCredential)(nil),       // 36: dc.command.v1.MetaCredential
-	(*MetaUser)(nil),             // 37: dc.command.v1.MetaUser
-	(*MetaUserGroup)(nil),        // 38: dc.command.v1.MetaUserGroup
-	(*MetaChangeAuth)(nil),       // 39: dc.command.v1.MetaChangeAuth
-	(*MetaLogin)(nil),            // 40: dc.command.v1.MetaLogin
-	(*MetaWebSession)(nil),       // 41: dc.command.v1.MetaWebSession
-	(*MetaSecretKey)(nil),        // 42: dc.command.v1.MetaSecretKey
-	(*MetaSecret)(nil),           // 43: dc.command.v1.MetaSecret
-	(*MetaPutSecret)(nil),        // 44: dc.command.v1.MetaPutSecret
-	nil,                          // 45: dc.command.v1.MetaMintToken.LabelsEntry
-	nil,                          // 46: dc.command.v1.MetaRegister.SetLabelsEntry
-	nil,                          // 47: dc.command.v1.MetaSetNode.SetLabelsEntry
-	nil,                          // 48: dc.command.v1.MetaNode.LabelsEntry
-	nil,                          // 49: dc.command.v1.MetaToken.LabelsEntry
+	(*MetaChangeAddress)(nil),    // 3: dc.command.v1.MetaChangeAddress
+	(*MetaAssignAddress)(nil),    // 4: dc.command.v1.MetaAssignAddress
+	(*MetaAddress)(nil),          // 5: dc.command.v1.MetaAddress
+	(*MetaSetReplicas)(nil),      // 6: dc.command.v1.MetaSetReplicas
+	(*MetaEndRestore)(nil),       // 7: dc.command.v1.MetaEndRestore
+	(*MetaInit)(nil),             // 8: dc.command.v1.MetaInit
+	(*MetaFinalize)(nil),         // 9: dc.command.v1.MetaFinalize
+	(*MetaMintToken)(nil),        // 10: dc.command.v1.MetaMintToken
+	(*MetaRevokeToken)(nil),      // 11: dc.command.v1.MetaRevokeToken
+	(*MetaAdmit)(nil),            // 12: dc.command.v1.MetaAdmit
+	(*MetaRegister)(nil),         // 13: dc.command.v1.MetaRegister
+	(*MetaSetNode)(nil),          // 14: dc.command.v1.MetaSetNode
+	(*MetaRemoveNode)(nil),       // 15: dc.command.v1.MetaRemoveNode
+	(*MetaRecordKey)(nil),        // 16: dc.command.v1.MetaRecordKey
+	(*MetaBeginRotation)(nil),    // 17: dc.command.v1.MetaBeginRotation
+	(*MetaAdvanceRotation)(nil),  // 18: dc.command.v1.MetaAdvanceRotation
+	(*MetaPlace)(nil),            // 19: dc.command.v1.MetaPlace
+	(*MetaGroupStarted)(nil),     // 20: dc.command.v1.MetaGroupStarted
+	(*MetaCreateDescriptor)(nil), // 21: dc.command.v1.MetaCreateDescriptor
+	(*MetaMarkDropping)(nil),     // 22: dc.command.v1.MetaMarkDropping
+	(*MetaRemoveDescriptor)(nil), // 23: dc.command.v1.MetaRemoveDescriptor
+	(*MetaSetPerm)(nil),          // 24: dc.command.v1.MetaSetPerm
+	(*MetaResult)(nil),           // 25: dc.command.v1.MetaResult
+	(*MetaCluster)(nil),          // 26: dc.command.v1.MetaCluster
+	(*MetaAuthority)(nil),        // 27: dc.command.v1.MetaAuthority
+	(*MetaNode)(nil),             // 28: dc.command.v1.MetaNode
+	(*MetaToken)(nil),            // 29: dc.command.v1.MetaToken
+	(*MetaGroup)(nil),            // 30: dc.command.v1.MetaGroup
+	(*MetaDescriptor)(nil),       // 31: dc.command.v1.MetaDescriptor
+	(*MetaTrash)(nil),            // 32: dc.command.v1.MetaTrash
+	(*MetaEnterTrash)(nil),       // 33: dc.command.v1.MetaEnterTrash
+	(*MetaLeaveTrash)(nil),       // 34: dc.command.v1.MetaLeaveTrash
+	(*MetaLeftTrash)(nil),        // 35: dc.command.v1.MetaLeftTrash
+	(*MetaAuth)(nil),             // 36: dc.command.v1.MetaAuth
+	(*MetaIdentity)(nil),         // 37: dc.command.v1.MetaIdentity
+	(*MetaProtocol)(nil),         // 38: dc.command.v1.MetaProtocol
+	(*MetaCredential)(nil),       // 39: dc.command.v1.MetaCredential
+	(*MetaUser)(nil),             // 40: dc.command.v1.MetaUser
+	(*MetaUserGroup)(nil),        // 41: dc.command.v1.MetaUserGroup
+	(*MetaChangeAuth)(nil),       // 42: dc.command.v1.MetaChangeAuth
+	(*MetaLogin)(nil),            // 43: dc.command.v1.MetaLogin
+	(*MetaWebSession)(nil),       // 44: dc.command.v1.MetaWebSession
+	(*MetaSecretKey)(nil),        // 45: dc.command.v1.MetaSecretKey
+	(*MetaSecret)(nil),           // 46: dc.command.v1.MetaSecret
+	(*MetaPutSecret)(nil),        // 47: dc.command.v1.MetaPutSecret
+	nil,                          // 48: dc.command.v1.MetaMintToken.LabelsEntry
+	nil,                          // 49: dc.command.v1.MetaRegister.SetLabelsEntry
+	nil,                          // 50: dc.command.v1.MetaSetNode.SetLabelsEntry
+	nil,                          // 51: dc.command.v1.MetaNode.LabelsEntry
+	nil,                          // 52: dc.command.v1.MetaToken.LabelsEntry
 }
 var file_meta_proto_depIdxs = []int32{
-	13, // 0: dc.command.v1.MetaCommand.record_key:type_name -> dc.command.v1.MetaRecordKey
-	14, // 1: dc.command.v1.MetaCommand.begin_rotation:type_name -> dc.command.v1.MetaBeginRotation
-	15, // 2: dc.command.v1.MetaCommand.advance_rotation:type_name -> dc.command.v1.MetaAdvanceRotation
-	5,  // 3: dc.command.v1.MetaCommand.init:type_name -> dc.command.v1.MetaInit
-	7,  // 4: dc.command.v1.MetaCommand.mint_token:type_name -> dc.command.v1.MetaMintToken
-	9,  // 5: dc.command.v1.MetaCommand.admit:type_name -> dc.command.v1.MetaAdmit
-	10, // 6: dc.command.v1.MetaCommand.register:type_name -> dc.command.v1.MetaRegister
-	11, // 7: dc.command.v1.MetaCommand.set_node:type_name -> dc.command.v1.MetaSetNode
-	12, // 8: dc.command.v1.MetaCommand.remove_node:type_name -> dc.command.v1.MetaRemoveNode
-	16, // 9: dc.command.v1.MetaCommand.place:type_name -> dc.command.v1.MetaPlace
-	17, // 10: dc.command.v1.MetaCommand.group_started:type_name -> dc.command.v1.MetaGroupStarted
-	18, // 11: dc.command.v1.MetaCommand.create_descriptor:type_name -> dc.command.v1.MetaCreateDescriptor
-	19, // 12: dc.command.v1.MetaCommand.mark_dropping:type_name -> dc.command.v1.MetaMarkDropping
-	20, // 13: dc.command.v1.MetaCommand.remove_descriptor:type_name -> dc.command.v1.MetaRemoveDescriptor
-	27, // 14: dc.command.v1.MetaCommand.add_group:type_name -> dc.command.v1.MetaGroup
-	21, // 15: dc.command.v1.MetaCommand.set_perm:type_name -> dc.command.v1.MetaSetPerm
-	6,  // 16: dc.command.v1.MetaCommand.finalize:type_name -> dc.command.v1.MetaFinalize
-	39, // 17: dc.command.v1.MetaCommand.change_auth:type_name -> dc.command.v1.MetaChangeAuth
-	40, // 18: dc.command.v1.MetaCommand.login:type_name -> dc.command.v1.MetaLogin
-	44, // 19: dc.command.v1.MetaCommand.put_secret:type_name -> dc.command.v1.MetaPutSecret
-	30, // 20: dc.command.v1.MetaCommand.enter_trash:type_name -> dc.command.v1.MetaEnterTrash
-	31, // 21: dc.command.v1.MetaCommand.leave_trash:type_name -> dc.command.v1.MetaLeaveTrash
-	32, // 22: dc.command.v1.MetaCommand.left_trash:type_name -> dc.command.v1.MetaLeftTrash
-	8,  // 23: dc.command.v1.MetaCommand.revoke_token:type_name -> dc.command.v1.MetaRevokeToken
-	4,  // 24: dc.command.v1.MetaCommand.end_restore:type_name -> dc.command.v1.MetaEndRestore
-	3,  // 25: dc.command.v1.MetaCommand.set_replicas:type_name -> dc.command.v1.MetaSetReplicas
-	25, // 26: dc.command.v1.MetaInit.node:type_name -> dc.command.v1.MetaNode
-	27, // 27: dc.command.v1.MetaInit.groups:type_name -> dc.command.v1.MetaGroup
-	39, // 28: dc.command.v1.MetaInit.auth:type_name -> dc.command.v1.MetaChangeAuth
-	45, // 29: dc.command.v1.MetaMintToken.labels:type_name -> dc.command.v1.MetaMintToken.LabelsEntry
-	46, // 30: dc.command.v1.MetaRegister.set_labels:type_name -> dc.command.v1.MetaRegister.SetLabelsEntry
-	47, // 31: dc.command.v1.MetaSetNode.set_labels:type_name -> dc.command.v1.MetaSetNode.SetLabelsEntry
-	25, // 32: dc.command.v1.MetaResult.node:type_name -> dc.command.v1.MetaNode
-	27, // 33: dc.command.v1.MetaResult.group:type_name -> dc.command.v1.MetaGroup
-	28, // 34: dc.command.v1.MetaResult.descriptor:type_name -> dc.command.v1.MetaDescriptor
-	24, // 35: dc.command.v1.MetaCluster.authority:type_name -> dc.command.v1.MetaAuthority
-	42, // 36: dc.command.v1.MetaCluster.secret_keys:type_name -> dc.command.v1.MetaSecretKey
-	0,  // 37: dc.command.v1.MetaAuthority.phase:type_name -> dc.command.v1.MetaAuthority.Phase
-	1,  // 38: dc.command.v1.MetaNode.state:type_name -> dc.command.v1.MetaNode.State
-	48, // 39: dc.command.v1.MetaNode.labels:type_name -> dc.command.v1.MetaNode.LabelsEntry
-	49, // 40: dc.command.v1.MetaToken.labels:type_name -> dc.command.v1.MetaToken.LabelsEntry
-	29, // 41: dc.command.v1.MetaDescriptor.trash:type_name -> dc.command.v1.MetaTrash
-	35, // 42: dc.command.v1.MetaAuth.protocols:type_name -> dc.command.v1.MetaProtocol
-	36, // 43: dc.command.v1.MetaProtocol.anonymous:type_name -> dc.command.v1.MetaCredential
-	36, // 44: dc.command.v1.MetaUser.passwords:type_name -> dc.command.v1.MetaCredential
-	34, // 45: dc.command.v1.MetaUser.identity:type_name -> dc.command.v1.MetaIdentity
-	33, // 46: dc.command.v1.MetaChangeAuth.auth:type_name -> dc.command.v1.MetaAuth
-	37, // 47: dc.command.v1.MetaChangeAuth.put_users:type_name -> dc.command.v1.MetaUser
-	38, // 48: dc.command.v1.MetaChangeAuth.put_groups:type_name -> dc.command.v1.MetaUserGroup
-	41, // 49: dc.command.v1.MetaLogin.web:type_name -> dc.command.v1.MetaWebSession
-	34, // 50: dc.command.v1.MetaLogin.identity:type_name -> dc.command.v1.MetaIdentity
-	43, // 51: dc.command.v1.MetaPutSecret.secret:type_name -> dc.command.v1.MetaSecret
-	42, // 52: dc.command.v1.MetaPutSecret.new_key:type_name -> dc.command.v1.MetaSecretKey
-	53, // [53:53] is the sub-list for method output_type
-	53, // [53:53] is the sub-list for method input_type
-	53, // [53:53] is the sub-list for extension type_name
-	53, // [53:53] is the sub-list for extension extendee
-	0,  // [0:53] is the sub-list for field type_name
+	16, // 0: dc.command.v1.MetaCommand.record_key:type_name -> dc.command.v1.MetaRecordKey
+	17, // 1: dc.command.v1.MetaCommand.begin_rotation:type_name -> dc.command.v1.MetaBeginRotation
+	18, // 2: dc.command.v1.MetaCommand.advance_rotation:type_name -> dc.command.v1.MetaAdvanceRotation
+	8,  // 3: dc.command.v1.MetaCommand.init:type_name -> dc.command.v1.MetaInit
+	10, // 4: dc.command.v1.MetaCommand.mint_token:type_name -> dc.command.v1.MetaMintToken
+	12, // 5: dc.command.v1.MetaCommand.admit:type_name -> dc.command.v1.MetaAdmit
+	13, // 6: dc.command.v1.MetaCommand.register:type_name -> dc.command.v1.MetaRegister
+	14, // 7: dc.command.v1.MetaCommand.set_node:type_name -> dc.command.v1.MetaSetNode
+	15, // 8: dc.command.v1.MetaCommand.remove_node:type_name -> dc.command.v1.MetaRemoveNode
+	19, // 9: dc.command.v1.MetaCommand.place:type_name -> dc.command.v1.MetaPlace
+	20, // 10: dc.command.v1.MetaCommand.group_started:type_name -> dc.command.v1.MetaGroupStarted
+	21, // 11: dc.command.v1.MetaCommand.create_descriptor:type_name -> dc.command.v1.MetaCreateDescriptor
+	22, // 12: dc.command.v1.MetaCommand.mark_dropping:type_name -> dc.command.v1.MetaMarkDropping
+	23, // 13: dc.command.v1.MetaCommand.remove_descriptor:type_name -> dc.command.v1.MetaRemoveDescriptor
+	30, // 14: dc.command.v1.MetaCommand.add_group:type_name -> dc.command.v1.MetaGroup
+	24, // 15: dc.command.v1.MetaCommand.set_perm:type_name -> dc.command.v1.MetaSetPerm
+	9,  // 16: dc.command.v1.MetaCommand.finalize:type_name -> dc.command.v1.MetaFinalize
+	42, // 17: dc.command.v1.MetaCommand.change_auth:type_name -> dc.command.v1.MetaChangeAuth
+	43, // 18: dc.command.v1.MetaCommand.login:type_name -> dc.command.v1.MetaLogin
+	47, // 19: dc.command.v1.MetaCommand.put_secret:type_name -> dc.command.v1.MetaPutSecret
+	33, // 20: dc.command.v1.MetaCommand.enter_trash:type_name -> dc.command.v1.MetaEnterTrash
+	34, // 21: dc.command.v1.MetaCommand.leave_trash:type_name -> dc.command.v1.MetaLeaveTrash
+	35, // 22: dc.command.v1.MetaCommand.left_trash:type_name -> dc.command.v1.MetaLeftTrash
+	11, // 23: dc.command.v1.MetaCommand.revoke_token:type_name -> dc.command.v1.MetaRevokeToken
+	7,  // 24: dc.command.v1.MetaCommand.end_restore:type_name -> dc.command.v1.MetaEndRestore
+	6,  // 25: dc.command.v1.MetaCommand.set_replicas:type_name -> dc.command.v1.MetaSetReplicas
+	3,  // 26: dc.command.v1.MetaCommand.change_address:type_name -> dc.command.v1.MetaChangeAddress
+	5,  // 27: dc.command.v1.MetaChangeAddress.add:type_name -> dc.command.v1.MetaAddress
+	4,  // 28: dc.command.v1.MetaChangeAddress.assign:type_name -> dc.command.v1.MetaAssignAddress
+	28, // 29: dc.command.v1.MetaInit.node:type_name -> dc.command.v1.MetaNode
+	30, // 30: dc.command.v1.MetaInit.groups:type_name -> dc.command.v1.MetaGroup
+	42, // 31: dc.command.v1.MetaInit.auth:type_name -> dc.command.v1.MetaChangeAuth
+	48, // 32: dc.command.v1.MetaMintToken.labels:type_name -> dc.command.v1.MetaMintToken.LabelsEntry
+	49, // 33: dc.command.v1.MetaRegister.set_labels:type_name -> dc.command.v1.MetaRegister.SetLabelsEntry
+	50, // 34: dc.command.v1.MetaSetNode.set_labels:type_name -> dc.command.v1.MetaSetNode.SetLabelsEntry
+	28, // 35: dc.command.v1.MetaResult.node:type_name -> dc.command.v1.MetaNode
+	30, // 36: dc.command.v1.MetaResult.group:type_name -> dc.command.v1.MetaGroup
+	31, // 37: dc.command.v1.MetaResult.descriptor:type_name -> dc.command.v1.MetaDescriptor
+	27, // 38: dc.command.v1.MetaCluster.authority:type_name -> dc.command.v1.MetaAuthority
+	45, // 39: dc.command.v1.MetaCluster.secret_keys:type_name -> dc.command.v1.MetaSecretKey
+	0,  // 40: dc.command.v1.MetaAuthority.phase:type_name -> dc.command.v1.MetaAuthority.Phase
+	1,  // 41: dc.command.v1.MetaNode.state:type_name -> dc.command.v1.MetaNode.State
+	51, // 42: dc.command.v1.MetaNode.labels:type_name -> dc.command.v1.MetaNode.LabelsEntry
+	52, // 43: dc.command.v1.MetaToken.labels:type_name -> dc.command.v1.MetaToken.LabelsEntry
+	5,  // 44: dc.command.v1.MetaGroup.addresses:type_name -> dc.command.v1.MetaAddress
+	32, // 45: dc.command.v1.MetaDescriptor.trash:type_name -> dc.command.v1.MetaTrash
+	38, // 46: dc.command.v1.MetaAuth.protocols:type_name -> dc.command.v1.MetaProtocol
+	39, // 47: dc.command.v1.MetaProtocol.anonymous:type_name -> dc.command.v1.MetaCredential
+	39, // 48: dc.command.v1.MetaUser.passwords:type_name -> dc.command.v1.MetaCredential
+	37, // 49: dc.command.v1.MetaUser.identity:type_name -> dc.command.v1.MetaIdentity
+	36, // 50: dc.command.v1.MetaChangeAuth.auth:type_name -> dc.command.v1.MetaAuth
+	40, // 51: dc.command.v1.MetaChangeAuth.put_users:type_name -> dc.command.v1.MetaUser
+	41, // 52: dc.command.v1.MetaChangeAuth.put_groups:type_name -> dc.command.v1.MetaUserGroup
+	44, // 53: dc.command.v1.MetaLogin.web:type_name -> dc.command.v1.MetaWebSession
+	37, // 54: dc.command.v1.MetaLogin.identity:type_name -> dc.command.v1.MetaIdentity
+	46, // 55: dc.command.v1.MetaPutSecret.secret:type_name -> dc.command.v1.MetaSecret
+	45, // 56: dc.command.v1.MetaPutSecret.new_key:type_name -> dc.command.v1.MetaSecretKey
+	57, // [57:57] is the sub-list for method output_type
+	57, // [57:57] is the sub-list for method input_type
+	57, // [57:57] is the sub-list for extension type_name
+	57, // [57:57] is the sub-list for extension extendee
+	0,  // [0:57] is the sub-list for field type_name
 }
 
 func init() { file_meta_proto_init() }
@@ -4583,21 +4953,31 @@ func file_meta_proto_init() {
 		(*MetaCommand_RevokeToken)(nil),
 		(*MetaCommand_EndRestore)(nil),
 		(*MetaCommand_SetReplicas)(nil),
+		(*MetaCommand_ChangeAddress)(nil),
 	}
-	file_meta_proto_msgTypes[1].OneofWrappers = []any{}
-	file_meta_proto_msgTypes[5].OneofWrappers = []any{}
-	file_meta_proto_msgTypes[9].OneofWrappers = []any{}
-	file_meta_proto_msgTypes[14].OneofWrappers = []any{}
-	file_meta_proto_msgTypes[19].OneofWrappers = []any{}
-	file_meta_proto_msgTypes[24].OneofWrappers = []any{}
-	file_meta_proto_msgTypes[35].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[1].OneofWrappers = []any{
+		(*MetaChangeAddress_Add)(nil),
+		(*MetaChangeAddress_Remove)(nil),
+		(*MetaChangeAddress_Assign)(nil),
+		(*MetaChangeAddress_LengthenEpoch)(nil),
+		(*MetaChangeAddress_EndLongLease)(nil),
+	}
+	file_meta_proto_msgTypes[2].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[3].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[4].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[8].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[12].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[17].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[22].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[27].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[38].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_meta_proto_rawDesc), len(file_meta_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   48,
+			NumMessages:   51,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

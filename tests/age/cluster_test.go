@@ -42,6 +42,19 @@ type cluster struct {
 	root string
 }
 
+// TestMain gives root's run a network of its own, with a subnet for floating addresses.
+func TestMain(m *testing.M) {
+	const inside = "DC_AGE_OWN_NETWORK"
+	const script = `PATH=$PATH:/usr/sbin:/sbin; ip link set lo up; ip link add name lan up type veth peer name far
+		ip link set far up; ip address add 10.77.0.1/24 dev lan; exec "$@"`
+	unshare, err := exec.LookPath("unshare")
+	if err == nil && os.Geteuid() == 0 && os.Getenv(inside) == "" {
+		args := append([]string{"unshare", "--net", "sh", "-ec", script, "sh"}, os.Args...)
+		panic(syscall.Exec(unshare, args, append(os.Environ(), inside+"=1")))
+	}
+	m.Run()
+}
+
 // newCluster starts the daemons, and makes the live data.
 func newCluster(t *testing.T) *cluster {
 	if testing.Short() {
@@ -51,7 +64,7 @@ func newCluster(t *testing.T) *cluster {
 		need.Missing(t, "root")
 	}
 	need.Program(t, "jq", "setfattr", "setpriv", "flock", "curl", "ssh", "ssh-keygen", "kcat", "etcdctl", "busybox",
-		"mkfs.ext4", "runc")
+		"mkfs.ext4", "runc", "ip", "unshare")
 	ctx, stop := signal.NotifyContext(t.Context(), syscall.SIGINT, syscall.SIGTERM)
 	t.Cleanup(stop)
 	root, err := os.MkdirTemp("", "dc-age-") // the name of t.TempDir can be too long for a socket

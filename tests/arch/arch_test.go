@@ -86,8 +86,12 @@ var libraries = []struct {
 	{"github.com/prometheus", []string{"srv", "tests"}, "metrics are gathered by the node and its trees"},
 	{
 		"os/exec",
-		[]string{"scheduler/driver", "scheduler/agent", "cmd/dc-ssh/internal/shell", "ctl", "fs", "tests"},
-		"processes are run by task drivers, SSH sessions and the local cluster (fs: fusermount3 and dc-shim only)",
+		[]string{
+			"scheduler/driver", "scheduler/agent", "cmd/dc-ssh/internal/shell", "srv/internal/address", "ctl", "fs",
+			"tests",
+		},
+		"processes are run by task drivers, SSH sessions, the address hook and the local cluster " +
+			"(fs: fusermount3 and dc-shim only)",
 	},
 }
 
@@ -161,6 +165,7 @@ func TestTheNodeImportsNoTree(t *testing.T) {
 		"srv/internal/longlock", "srv/node/internal/staging", "srv/node/internal/survivor",
 		"srv/internal/blockcache", // a full node takes its space back before any tree is open
 		"srv/internal/nodespace",  // trees add their caches to it
+		"srv/internal/hostaddr",   // a node must not take a floating address for its own
 	}
 	for _, p := range packages(t) {
 		for _, imp := range p.Imports {

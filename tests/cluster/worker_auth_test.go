@@ -27,6 +27,14 @@ func init() {
 	everyMethod(rows, asNode, "dc.svc.v1.Registry", "Announce", "Find")
 	everyMethod(rows, closed, "dc.svc.v1.Registry", "Relay")
 	workerSuites["svc"] = workerSuite{rows, checkSvc}
+
+	rows = map[string]workerAccess{}
+	everyMethod(rows, asNode, "dc.address.v1.Leader", "List")
+	everyMethod(rows, closed, "dc.address.v1.Leader", "Add", "Remove", "Move", "Renew")
+	everyMethod(rows, closed, "dc.address.v1.Member", "Check", "Wake")
+	workerSuites["addresses"] = workerSuite{rows, func(t *testing.T, w *workerWorld) {
+		w.check(t, dc.MetaGroup, []rpcCase{{"the list", w.idle, "/dc.address.v1.Leader/List", nil, succeeds}})
+	}}
 }
 
 func checkAuth(t *testing.T, w *workerWorld) {

@@ -17,8 +17,11 @@ import (
 // sessionTimeout ends a connection to a node that is cut off, which TCP would keep for many minutes.
 const sessionTimeout = 30 * time.Second
 
+// floatingIP is the cluster's floating address.
+const floatingIP = "10.77.0.100"
+
 // A visitor replaces its SSH key, logs in at any node, and appends a line there. The earlier key must be refused, and
-// the exit status 0 acknowledges the line.
+// the exit status 0 acknowledges the line. Every second login is at the floating address.
 type visitor struct {
 	appender
 	network netns.Namespace
@@ -51,14 +54,16 @@ func (v *visitor) step(c *client) error {
 	if err := v.replaceKey(c); err != nil {
 		return err
 	}
-	node := c.node()
-	if earlier != nil && v.connect(node, earlier, func(*ssh.Client) error { return nil }) == nil {
-		return fmt.Errorf("n%d has admitted a key after its removal", node)
+	n, host := len(v.lines), netns.Address(c.node())
+	if n%2 == 1 {
+		host = floatingIP
 	}
-	n := len(v.lines)
+	if earlier != nil && v.connect(host, earlier, func(*ssh.Client) error { return nil }) == nil {
+		return fmt.Errorf("%s has admitted a key after its removal", host)
+	}
 	v.lines = append(v.lines, appended{path: "/data/home/visitor/log"})
 	var output []byte
-	err := v.connect(node, v.key, func(client *ssh.Client) error {
+	err := v.connect(host, v.key, func(client *ssh.Client) error {
 		session, err := client.NewSession()
 		if err == nil {
 			session.Stdin = strings.NewReader(v.line(n))
@@ -66,7 +71,7 @@ func (v *visitor) step(c *client) error {
 		}
 		return err
 	})
-	c.note("logins", "%q through n%d: %q, %v", v.line(n), node, output, err)
+	c.note("logins", "%q through %s: %q, %v", v.line(n), host, output, err)
 	switch {
 	case err != nil:
 		return errors.Join(err, errNotYet)
@@ -93,8 +98,8 @@ func (v *visitor) replaceKey(c *client) error {
 	return err
 }
 
-func (v *visitor) connect(node int, key ssh.Signer, use func(*ssh.Client) error) error {
-	conn, err := v.network.Dial(netns.Address(node)+":2222", 2*time.Second)
+func (v *visitor) connect(host string, key ssh.Signer, use func(*ssh.Client) error) error {
+	conn, err := v.network.Dial(host+":2222", 2*time.Second)
 	if err != nil {
 		return err
 	}

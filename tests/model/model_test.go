@@ -96,6 +96,8 @@ func run(t *testing.T, p plan, bin string) {
 		o.mustDcctl(1, "data", "spread", "--dirs", pick(o.random, "top", "all"))
 	}
 	o.mustDcctl(1, "ssh", "start", "--memory", "64M")
+	o.WatchHolders(50 * time.Millisecond)
+	o.mustDcctl(1, "address", "add", floatingIP+"/24")
 	o.tell = startClients(t, o.Dir)
 	o.tell(event{Kind: begin, Seed: p.seed, Hub: o.Nets[0]})
 	o.RestartEach()
@@ -163,6 +165,7 @@ func (o *operator) strike(r round, whole []*dcpb.AdminGroup) {
 	if r.moves {
 		random := rand.New(rand.NewPCG(o.random.Uint64(), 0))
 		beside.Go(func() { o.move(ctx, other, whole, random) })
+		beside.Go(func() { _, _ = o.Dcctl(other, "address", "move", floatingIP, fmt.Sprint("n", r.node)) })
 	}
 	var backupErr error
 	backUp := func() error {

@@ -20,7 +20,7 @@ var kinds = map[string]string{
 	"row":     `kv/NAME/{,.dc/index/*/*/}value`,
 	"lock":    `lock/NAME/value`,
 	"past":    `{kv,lock}/NAME/.dc/at/*/value lock/NAME/.dc/stale/value lock/.dc/{stale,at/*}/NAME/value`,
-	"generated": `.dc/{errors,stat,whoami} nodes/*/status svc/{NAME,.dc/prometheus}
+	"generated": `.dc/{errors,stat,whoami} nodes/*/status nodes/.dc/addresses svc/{NAME,.dc/prometheus}
 		data/.dc/{locks,stat,writeback} data{,/NAME}/.dc/cache data/NAME/.dc/{where,pieces}/file
 		kv/NAME/.dc/{ranges,stat,top} {kv,topics}/.dc/trash/NAME/{contents,.dc/stat}
 		lock/.dc/{session,sessions,stat} lock{,/NAME}/.dc/locks

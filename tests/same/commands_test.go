@@ -12,7 +12,7 @@ import (
 // listings are the commands whose JSON is in a picture, with their arguments.
 var listings = []string{
 	"status", "doctor", "alerts", "usage", "node ls", "node tokens", "disk ls", "upgrade status", "cert status",
-	"group ls", "group show meta", "group replicas", "backup schedule",
+	"address ls", "group ls", "group show meta", "group replicas", "backup schedule",
 	"data status", "data check", "data groups", "data slots", "data planner",
 	"kv ls", "kv ls people", "kv scan people", "kv scan hashed", "kv index people", "kv search people bio engine",
 	"topic ls", "topic stat orders", "topic groups orders", "topic lag orders", "lock ls",
@@ -28,6 +28,7 @@ var listings = []string{
 var notCompared = map[string]string{
 	"changes something, or runs a program": `call, login, logout, web login, each, xargs, map, demo, slurm install,
 		node token, node revoke, node drain, node undrain, node decommission, node rm, node restart, upgrade finalize,
+		address add, address move, address rm, address resume,
 		disk add, disk drain, disk undrain, disk rm, group check, group move, cert rotate,
 		backup create, backup restore, backup restore-blocks, backup prune, backup write-packs,
 		data rollback, data warm, data spread, data move, data split,

@@ -27,7 +27,8 @@ func (c *cluster) restore() {
 	c.join(today, c.new[1:]...)
 	c.awaitNodes()
 	c.sh(c.front, `echo resume >jobs/waiting/ctl # no node meets its constraint, which the next command would report
-		dcctl job start --restored >&2`)
+		dcctl job start --restored >&2
+		eventually dcctl address resume >&2 # once the old leases have ended`)
 }
 
 // recover loses half of the members, and replaces them.

@@ -207,6 +207,9 @@ func identity(element any) string {
 	if object["state"] == "removed" {
 		return fmt.Sprint("removed ", object["name"])
 	}
+	if _, isFloating := object["service"]; isFloating && object["address"] != nil {
+		return fmt.Sprint(object["address"])
+	}
 	for _, name := range []string{
 		"volume", "dir", "host", "job", "name", "group", "key", "check", "part", "what", "slot", "task", "url",
 	} {

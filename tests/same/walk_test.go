@@ -36,7 +36,7 @@ var (
 	// past matches what looks like a control file, but is at the top of a snapshot, the trash or a replica.
 	past = regexp.MustCompile(`^data.*/\.dc/(snapshots|trash)/|/\.dc/stale/`)
 	// twins matches the commonest files whose content is also there as JSON.
-	twins = regexp.MustCompile(`^(jobs|debug)/.*/(status|usage|waits)$|/\.dc/stat$|^proc/\.dc/ps$`)
+	twins = regexp.MustCompile(`^(jobs|debug)/.*/(status|usage|waits)$|/\.dc/(stat|addresses)$|^proc/\.dc/ps$`)
 	// processes matches the directories that list the processes of the machine on which the test runs.
 	processes = regexp.MustCompile(`^proc/[^./]+$`)
 )

@@ -41,6 +41,9 @@ var controlFiles = []controlFile{
 	{".dc/whoami", everybody, nobody, ""},
 	{".dc/whoami.json", everybody, nobody, ""},
 
+	{"nodes/.dc/ctl", everybody, rootOnly, "# nothing"},
+	{"nodes/.dc/addresses", everybody, nobody, ""},
+	{"nodes/.dc/addresses.json", everybody, nobody, ""},
 	{"nodes/n1/ctl", everybody, rootOnly, "label NAME="},
 	{"nodes/n1/status", everybody, nobody, ""},
 	{"nodes/n1/status.json", everybody, nobody, ""},
@@ -242,7 +245,7 @@ const noWrite = "-"
 
 // controlDirs are searched for files that have no row.
 var controlDirs = []string{
-	".dc", "nodes/n1", "lock/.dc", "lock/NAME/.dc", "kv/NAME/.dc", "data/.dc", "data/NAME/.dc",
+	".dc", "nodes/.dc", "nodes/n1", "lock/.dc", "lock/NAME/.dc", "kv/NAME/.dc", "data/.dc", "data/NAME/.dc",
 	"topics/NAME", "topics/NAME/.dc", "topics/NAME/groups/g/.dc", "jobs", "jobs/.dc", "jobs/NAME", "svc/.dc",
 	"log/.dc", "auth", "auth/secrets/.dc",
 	"proc/.dc", "proc/PROCESS",

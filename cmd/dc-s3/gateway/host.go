@@ -61,6 +61,9 @@ func (cfg Config) certifiedNames() []string {
 	for _, name := range newHostNames(cfg.Hosts) {
 		all = append(all, "*."+name)
 	}
+	if cfg.Floating != nil {
+		all = append(all, cfg.Floating()...)
+	}
 	return all
 }
 

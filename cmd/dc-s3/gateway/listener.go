@@ -6,6 +6,8 @@ import (
 	"context"
 	"crypto/tls"
 	"net"
+	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -13,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/srv/dc/floating"
 	"missingos/srv/s3state"
 )
 
@@ -20,13 +23,22 @@ const certificateRefresh = time.Minute
 
 // Listen listens on an address that the other nodes of a local cluster may share.
 func Listen(ctx context.Context, address string) (net.Listener, error) {
-	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) (err error) {
-		failed := c.Control(func(fd uintptr) {
-			err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEPORT, 1)
-		})
-		return cmp.Or(failed, err)
+	return (&net.ListenConfig{Control: sharePort}).Listen(ctx, "tcp", address)
+}
+
+// ListenFloating listens on an address that the machine need not have. The next server may share it.
+func ListenFloating(ctx context.Context, at netip.AddrPort) (net.Listener, error) {
+	config := net.ListenConfig{Control: func(network, address string, c syscall.RawConn) error {
+		return cmp.Or(sharePort(network, address, c), floating.FreeBind(network, address, c))
 	}}
-	return config.Listen(ctx, "tcp", address)
+	return config.Listen(ctx, "tcp", at.String())
+}
+
+func sharePort(_, _ string, c syscall.RawConn) (err error) {
+	failed := c.Control(func(fd uintptr) {
+		err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEPORT, 1)
+	})
+	return cmp.Or(failed, err)
 }
 
 type listener struct {
@@ -102,22 +114,29 @@ func (c *batchedConn) Write(p []byte) (int, error) {
 
 // newTLSConfig renews its certificate during a handshake, so that an idle server does nothing.
 func newTLSConfig(state s3state.State, cfg Config) (*tls.Config, error) {
+	type attempt struct {
+		at    time.Time
+		names []string
+	}
 	names := cfg.certifiedNames()
 	first, err := state.ServerCertificate(names)
 	if err != nil {
 		return nil, err
 	}
 	var current atomic.Pointer[tls.Certificate]
-	var tried atomic.Pointer[time.Time]
+	var tried atomic.Pointer[attempt]
 	current.Store(first)
-	tried.Store(new(time.Now()))
+	tried.Store(&attempt{time.Now(), names})
 	return &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-		if last := tried.Load(); time.Since(*last) > certificateRefresh && tried.CompareAndSwap(last, new(time.Now())) {
+		last, names := tried.Load(), cfg.certifiedNames()
+		due := time.Since(last.at) > certificateRefresh && tried.CompareAndSwap(last, &attempt{time.Now(), last.names})
+		if due || !slices.Equal(names, last.names) { // no handshake goes on with a certificate that lacks a name
 			next, err := state.ServerCertificate(names)
 			report(state, cfg.Log, "renew the endpoint's certificate", err)
 			if err == nil {
 				current.Store(next)
 			}
+			tried.Store(&attempt{time.Now(), names})
 		}
 		return current.Load(), nil
 	}}, nil

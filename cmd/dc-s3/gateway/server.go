@@ -40,6 +40,8 @@ type Config struct {
 	ShutOut func()
 	// OtherNames are in the certificate too. A name below one of them may be a bucket's, or a proxy's.
 	OtherNames []string
+	// Floating, if set, gives the present floating addresses, which are in the certificate too.
+	Floating func() []string
 	// MD5UpToBytes is the size up to which a file that was written through the mount is hashed. Default: 32 MiB.
 	MD5UpToBytes int64
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"slices"
 	"sync"
@@ -90,6 +91,10 @@ func (s *session) run(child **os.Process) error {
 	defer cancel()
 	context.AfterFunc(ctx, func() { s.conn.Close() })
 	senders.Go(func() { s.sendCredentials(ctx) })
+	if len(s.task.Spec.Publish) > 0 && s.cfg.WatchFloating != nil {
+		tell := func(all []netip.Addr) { s.send(proxy.Update{Floating: &proxy.Floating{All: all}}) }
+		senders.Go(func() { s.cfg.WatchFloating(ctx, tell) })
+	}
 	live := s.task.Spec.HasLivePeers() || s.task.ReachesOwnServices()
 	if !live {
 		senders.Go(func() { s.followPeers(ctx, s.task.Spec.Connect) })

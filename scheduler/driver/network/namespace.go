@@ -40,6 +40,7 @@ type gateway struct {
 	syns, raw           *os.File // see holdSYNs; nil if cannotHold says why
 	cannotHold          error
 	localResolver       *os.File // at dockerResolver; may be nil
+	showsClients        bool     // see proxy.Setup
 }
 
 // dockerResolver is where configuration files that are written for Docker, such as those of nginx, expect DNS.
@@ -55,8 +56,9 @@ func needsGateway(s *jobspec.Spec) bool {
 	return len(s.Connect)+len(s.Hosts) > 0 || s.Egress || s.HasOwnAddress()
 }
 
-// build prepares a task's namespace. One that needs no gateway gets only its loopback.
-func build(task *os.File, s *jobspec.Spec) (g gateway, err error) {
+// build prepares a task's namespace. One that needs no gateway gets only its loopback. published are the ports in
+// it at which clients from outside arrive.
+func build(task *os.File, s *jobspec.Spec, published []int) (g gateway, err error) {
 	err = onThread(func() error {
 		if needsGateway(s) {
 			if err := g.create(task, s); err != nil {
@@ -69,7 +71,7 @@ func build(task *os.File, s *jobspec.Spec) (g gateway, err error) {
 		if err := prepare(); err != nil || !needsGateway(s) {
 			return err
 		}
-		return g.attach(s)
+		return g.attach(s, published)
 	})
 	if err != nil {
 		g.close()
@@ -78,7 +80,7 @@ func build(task *os.File, s *jobspec.Spec) (g gateway, err error) {
 }
 
 // attach connects the thread's namespace, which is the task's, to the gateway.
-func (g *gateway) attach(s *jobspec.Spec) error {
+func (g *gateway) attach(s *jobspec.Spec, published []int) error {
 	end, err := netlink.LinkByName(taskLink)
 	if err != nil {
 		return err
@@ -92,15 +94,38 @@ func (g *gateway) attach(s *jobspec.Spec) error {
 			return err
 		}
 	}
+	if len(s.Publish) > 0 {
+		g.showsClients = s.Egress || routeAnswers(end, published) == nil
+	}
 	return netlink.RouteAdd(&netlink.Route{
 		LinkIndex: end.Attrs().Index, Dst: ipNet(reach(s)), Gw: proxy.GatewayAddress.AsSlice(),
 	})
 }
 
+// everywhere is the prefix of a default route.
+var everywhere = netip.PrefixFrom(netip.IPv4Unspecified(), 0)
+
+// routeAnswers lets a task without a default route answer any address from some ports. It fails on a kernel without
+// policy routing.
+func routeAnswers(end netlink.Link, ports []int) error {
+	const table = 100
+	err := netlink.RouteAdd(&netlink.Route{
+		Table: table, LinkIndex: end.Attrs().Index, Dst: ipNet(everywhere), Gw: proxy.GatewayAddress.AsSlice(),
+	})
+	for _, port := range slices.Compact(slices.Sorted(slices.Values(ports))) {
+		rule := netlink.NewRule()
+		rule.Family, rule.Table = netlink.FAMILY_V4, table
+		rule.Priority = table // the kernel's choices would run out
+		rule.Sport = netlink.NewRulePortRange(uint16(port), uint16(port))
+		err = cmp.Or(err, netlink.RuleAdd(rule))
+	}
+	return err
+}
+
 // reach is what the task sends to its gateway. Every other address is unreachable at once.
 func reach(s *jobspec.Spec) netip.Prefix {
 	if s.Egress {
-		return netip.PrefixFrom(netip.IPv4Unspecified(), 0)
+		return everywhere
 	}
 	return proxy.PrivateRange
 }
@@ -143,11 +168,15 @@ func (g *gateway) create(task *os.File, s *jobspec.Spec) (err error) {
 		return fmt.Errorf("make a veth pair (does the kernel have the module veth?): %w", err)
 	}
 	link := netip.PrefixFrom(proxy.GatewayAddress, linkBits)
-	// All addresses that the task reaches are the gateway's own, but for the task's.
+	// All addresses that the task reaches or answers are the gateway's own, but for the task's.
+	own := reach(s)
+	if len(s.Publish) > 0 {
+		own = everywhere
+	}
 	err = cmp.Or(prepare(), configure(pair, link),
 		netlink.RouteAdd(&netlink.Route{
 			Table: unix.RT_TABLE_LOCAL, Type: unix.RTN_LOCAL, Scope: netlink.SCOPE_HOST,
-			LinkIndex: loopbackIndex, Dst: ipNet(reach(s)),
+			LinkIndex: loopbackIndex, Dst: ipNet(own),
 		}),
 		netlink.RouteAdd(&netlink.Route{
 			Table: unix.RT_TABLE_LOCAL, Scope: netlink.SCOPE_LINK, LinkIndex: gatewayIndex, Dst: ipNet(link.Masked()),

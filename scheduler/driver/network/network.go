@@ -43,6 +43,8 @@ type Config struct {
 	Watch func(ctx context.Context, name string, tell func([]proxy.Endpoint))
 	// WatchOwn is Watch for a user, to whom a name may mean a private service of its own with a longer name.
 	WatchOwn func(ctx context.Context, name string, uid uint32, tell func([]proxy.Endpoint))
+	// WatchFloating, if set, tells the floating addresses while there are any, and after each change, until ctx ends.
+	WatchFloating func(ctx context.Context, tell func([]netip.Addr))
 	// Placed tells whether a job has a task on a node.
 	Placed func(ctx context.Context, claim proxy.Placement) (bool, error)
 	// Note adds a line to the log of a task's job. If it tells of a connection that was refused, refused says whose.
@@ -112,7 +114,7 @@ func (n *Networks) open(p *driver.Process) error {
 	}
 	defer shim.Close()
 	defer namespace.Close()
-	g, err := build(namespace, t.Spec)
+	g, err := build(namespace, t.Spec, publishedPorts(t))
 	if err != nil || !needsProxy(t) {
 		return err
 	}
@@ -127,6 +129,7 @@ func (n *Networks) open(p *driver.Process) error {
 		return err
 	}
 	files = append(files, sockets...)
+	setup.ShowsClients = g.showsClients
 	if setup.Holds = g.syns != nil; setup.Holds {
 		files = append(files, g.syns, g.raw)
 	} else if g.cannotHold != nil {
@@ -207,6 +210,14 @@ func (n *Networks) setup(t *driver.Task) proxy.Setup {
 		}
 	}
 	return setup
+}
+
+// publishedPorts are the numbers on which a task listens for clients from outside.
+func publishedPorts(t *driver.Task) (ports []int) {
+	for _, p := range t.Spec.Publish {
+		ports = append(ports, t.ListenPort(t.Spec.Port(p.Name)))
+	}
+	return ports
 }
 
 // resolverFor starts the node's resolver if the task needs it.

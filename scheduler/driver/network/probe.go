@@ -21,7 +21,7 @@ func Probe() error {
 		return err
 	}
 	defer task.Close()
-	g, err := build(task, &jobspec.Spec{Egress: true})
+	g, err := build(task, &jobspec.Spec{Egress: true}, nil)
 	if err == nil {
 		g.close()
 	}

@@ -21,11 +21,14 @@ const flowTimeout = time.Minute
 // whom an answer is for.
 type datagramRelay struct {
 	public *net.UDPConn
-	dial   func() (net.Conn, error)
+	dial   datagramDialer
 
 	mu    sync.Mutex
 	flows map[netip.AddrPort]*datagramFlow
 }
+
+// A datagramDialer makes the socket towards the task, for a client that has written to the address arrival.
+type datagramDialer func(client, arrival netip.Addr) (net.Conn, error)
 
 type datagramFlow struct {
 	client netip.AddrPort
@@ -36,8 +39,8 @@ type datagramFlow struct {
 }
 
 func (p *proxy) serveDatagrams(public *net.UDPConn, port int) {
-	r := newDatagramRelay(public, func() (net.Conn, error) {
-		c, err := (&net.Dialer{Control: p.gateway}).Dial("udp4", netip.AddrPortFrom(TaskAddress, uint16(port)).String())
+	r := newDatagramRelay(public, func(client, arrival netip.Addr) (net.Conn, error) {
+		c, err := p.dialForClient("udp4", client, arrival, port)
 		if err != nil {
 			p.note("publish", nil, "dropped a datagram for port %d: %v", port, err)
 		}
@@ -46,7 +49,7 @@ func (p *proxy) serveDatagrams(public *net.UDPConn, port int) {
 	r.run()
 }
 
-func newDatagramRelay(public *net.UDPConn, dial func() (net.Conn, error)) *datagramRelay {
+func newDatagramRelay(public *net.UDPConn, dial datagramDialer) *datagramRelay {
 	if raw, err := public.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) { // the first option also covers the IPv4 clients of an IPv6 socket
 			if unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_RECVPKTINFO, 1) != nil {
@@ -83,7 +86,7 @@ func (r *datagramRelay) flowOf(client netip.AddrPort, arrival []byte) *datagramF
 				return a.used.Compare(b.used)
 			}))
 		}
-		task, err := r.dial()
+		task, err := r.dial(client.Addr(), destinationOf(arrival))
 		if err != nil {
 			return nil
 		}

@@ -13,7 +13,8 @@ func TestEachClientOfAUDPPortGetsItsOwnAnswers(t *testing.T) {
 	public, task := must(net.ListenUDP("udp4", local)), must(net.ListenUDP("udp4", local))
 	defer public.Close()
 	defer task.Close()
-	go newDatagramRelay(public, func() (net.Conn, error) { return net.Dial("udp4", task.LocalAddr().String()) }).run()
+	dial := func(_, _ netip.Addr) (net.Conn, error) { return net.Dial("udp4", task.LocalAddr().String()) }
+	go newDatagramRelay(public, dial).run()
 	deadline, data, clients := time.Now().Add(time.Minute), make([]byte, 10), map[string]net.Conn{}
 	for _, name := range []string{"a", "b"} {
 		clients[name] = must(net.Dial("udp4", public.LocalAddr().String()))
@@ -35,7 +36,7 @@ func TestEachClientOfAUDPPortGetsItsOwnAnswers(t *testing.T) {
 
 func TestFlowsAreLimitedAndExpire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := &datagramRelay{flows: map[netip.AddrPort]*datagramFlow{}, dial: func() (net.Conn, error) {
+		r := &datagramRelay{flows: map[netip.AddrPort]*datagramFlow{}, dial: func(_, _ netip.Addr) (net.Conn, error) {
 			c, _ := net.Pipe()
 			return c, nil
 		}}

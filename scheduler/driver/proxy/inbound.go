@@ -64,7 +64,7 @@ func (p *proxy) admit(c *net.TCPConn, port int) {
 
 // admitPlain serves a connection to a published port.
 func (p *proxy) admitPlain(c *net.TCPConn, port int) {
-	local, err := p.dialTask(port)
+	local, err := p.dialPublished(c, port)
 	if err != nil {
 		p.note("publish", nil, "the task takes no connection on port %d; it must listen on all addresses: %v",
 			port, err)

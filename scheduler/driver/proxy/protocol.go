@@ -88,6 +88,8 @@ type Setup struct {
 	NodeResolver netip.AddrPort `json:",omitzero"`
 
 	HasGateway bool `json:",omitempty"`
+	// ShowsClients says that the task can answer any address from its published ports.
+	ShowsClients bool `json:",omitempty"`
 	// Holds says that two more descriptors follow: a packet socket for the task's SYNs, and a raw IP socket. If the
 	// kernel cannot do that, CannotHold says why.
 	Holds      bool   `json:",omitempty"`
@@ -119,6 +121,7 @@ type Update struct {
 	Service    *Service    `json:",omitempty"`
 	Verdict    *Verdict    `json:",omitempty"`
 	Peers      *Peers      `json:",omitempty"`
+	Floating   *Floating   `json:",omitempty"`
 
 	// Only the ingress gets these.
 	Routes      *Routes      `json:",omitempty"`

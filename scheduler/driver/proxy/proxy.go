@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"sync"
 	"time"
@@ -52,6 +53,7 @@ type proxy struct {
 	services map[string]*service // those of peers.Connect, by name
 	numbers  map[string]byte     // by name, the last byte of a service's addresses; also of those that were removed
 	verdicts map[Placement]verdict
+	floating []netip.Addr
 	daemon   net.Conn // nil while there is none
 	ended    bool     // the task has
 	noted    map[string]bool
@@ -254,6 +256,8 @@ func (p *proxy) apply(u Update) (err error) {
 			err = p.setServiceLocked(u.Service)
 		case u.Peers != nil:
 			p.setPeersLocked(*u.Peers)
+		case u.Floating != nil:
+			p.floating = u.Floating.All
 		case u.Verdict != nil:
 			p.setVerdictLocked(*u.Verdict)
 		}

@@ -24,6 +24,8 @@ const (
 	SpanExport    Kind = "span-export-failing"
 	Listeners     Kind = "listener-failing"
 	S3            Kind = "s3-maintenance-failing"
+	Addresses     Kind = "address-unheld"
+	AddressHook   Kind = "address-hook-failing"
 )
 
 const (
@@ -52,6 +54,8 @@ var actions = map[Kind]string{
 	SpanExport:    "repair the collector, or correct `dcd run --otlp`",
 	Listeners:     "free the port, or repair the files of the certificate before the one in use expires",
 	S3:            "read `dcctl job logs s3`, and remove the cause; the next attempt is within about an hour",
+	Addresses:     "see `dcctl address ls`, and remove the cause or the address",
+	AddressHook:   "repair the program that `dcd run --address-hook` names on that node; it is run again by itself",
 }
 
 // Action says what to do about the alert. It is empty if k is no kind.

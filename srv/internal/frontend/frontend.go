@@ -13,6 +13,7 @@ import (
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/unattended"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/address"
 	"missingos/srv/tree"
 )
 
@@ -22,6 +23,8 @@ type Frontend struct {
 	NextProtos []string
 	// Prepare, unless it is nil, must succeed before the node listens.
 	Prepare func(context.Context) error
+	// Floating, unless it is nil, adds the floating addresses to the listener and to its certificate.
+	Floating *address.Sockets
 
 	name string
 	env  *tree.Env
@@ -46,6 +49,14 @@ func New(name string, env *tree.Env) *Frontend {
 	f.logins.init()
 	f.endpoints.asking = make(chan struct{}, 1)
 	return f
+}
+
+// Name is that of the protocol.
+func (f *Frontend) Name() string { return f.name }
+
+// Port tells whether the protocol is on, and at which port this node listens. That is 0 while it does not.
+func (f *Frontend) Port() (port int, on bool) {
+	return int(f.state.Load().Port), f.env.Auth.Protocol(f.name) != 0
 }
 
 func newAuthClient(env *tree.Env) *authclient.Client {

@@ -37,6 +37,9 @@ func (f *Frontend) listen(settings account.Protocol, key []byte) (l net.Listener
 	} else if l, err = f.listenOn(settings.Port); errors.Is(err, syscall.EADDRINUSE) {
 		err = fmt.Errorf("port %d is in use", settings.Port)
 	}
+	if err == nil && f.Floating != nil {
+		l = f.Floating.Extend(l)
+	}
 	if err != nil || config == nil {
 		return l, err
 	}
@@ -95,6 +98,11 @@ func (f *Frontend) tlsConfig(settings account.Protocol, key []byte) (_ *tls.Conf
 		machine, _ := os.Hostname()
 		own := []string{hostOf(f.env.Address), hostOf(self.Address), machine, f.env.Name + ".node.dc"}
 		all := append(own, settings.Names...)
+		if f.Floating != nil {
+			for _, address := range f.Floating.Addresses() {
+				all = append(all, address.Addr().String())
+			}
+		}
 		all = slices.DeleteFunc(all, func(h string) bool { return account.CheckHost(h) != nil })
 		return slices.Compact(slices.Sorted(slices.Values(all)))
 	}

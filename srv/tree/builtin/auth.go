@@ -75,11 +75,12 @@ func (b *set) authTree() tree.Tree {
 
 // webURL is empty if this node has no page at which users sign in.
 func (b *set) webURL(env *tree.Env) string {
-	if b.web == nil || env.Worker {
+	server := b.web.Load()
+	if server == nil || env.Worker {
 		return ""
 	}
 	self, _ := env.Directory.Member(env.Node)
-	return b.web.URL(self.Address)
+	return server.URL(self.Address)
 }
 
 // taskOf gives the principal of a job's tasks, as far as the job's public record tells it.

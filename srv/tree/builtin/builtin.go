@@ -3,6 +3,7 @@
 package builtin
 
 import (
+	"sync/atomic"
 	"time"
 
 	"missingos/fs/datafs"
@@ -12,6 +13,7 @@ import (
 	"missingos/srv/data"
 	"missingos/srv/data/writeback"
 	"missingos/srv/debug/when"
+	"missingos/srv/internal/address"
 	"missingos/srv/internal/frontend"
 	"missingos/srv/logs"
 	logservice "missingos/srv/logs/service"
@@ -48,6 +50,8 @@ type Settings struct {
 	CDIDirs, DefaultDevices, FollowMounts string
 	// TaskCgroup is the directory of the delegated cgroup below which tasks run; "" is none.
 	TaskCgroup string
+	// AddressHook is the program that is run when the node takes or leaves a floating address; "" is none.
+	AddressHook string
 }
 
 // Core are the settings of trees that node.Config has as fields of its own, and documents.
@@ -83,11 +87,15 @@ type set struct {
 
 	frontends []*frontend.Frontend
 
+	addresses              *address.Leader
+	floating               *address.Sockets
+	dnsAddress, webAddress boundAddress
+
 	registry *svc.Service // made by the jobs tree, on whose leader it runs
 	services *svc.Cache
 	resolver *svc.Resolver
 
-	web       *web.Server // nil without --web
+	web       atomic.Pointer[web.Server] // nil without --web
 	processes proc.Lister
 	host      *host.Host
 	traces    trace.Reader
@@ -105,6 +113,7 @@ type set struct {
 func Trees(settings Settings, core Core) []tree.Tree {
 	b := &set{settings: settings, core: core}
 	return []tree.Tree{
+		b.addressSocketsTree(),
 		b.nodesTree(),
 		b.authTree(),
 		b.lockTree(),
@@ -130,7 +139,8 @@ func Trees(settings Settings, core Core) []tree.Tree {
 		b.debugTree(),
 		b.doctorTree(),
 		b.usageTree(),
-		b.webTree(),   // after all that have HTTP handlers
-		b.tasksTree(), // last
+		b.webTree(),       // after all that have HTTP handlers
+		b.tasksTree(),     // after all that extend tasks, or that tasks use
+		b.addressesTree(), // last, so that addresses leave before tasks stop
 	}
 }

@@ -18,6 +18,7 @@ func (b *set) listenersTree() tree.Tree {
 
 func (b *set) frontend(protocol string, env *tree.Env) *frontend.Frontend {
 	f := frontend.New(protocol, env)
+	f.Floating = b.floating
 	b.frontends = append(b.frontends, f)
 	return f
 }

@@ -27,7 +27,7 @@ func (b *set) networkTree() tree.Tree {
 		networks := network.New(dc.WithPrincipal(context.Background(), dc.System(env.Node)), network.Config{
 			Cluster: env.Cluster, Host: host, Renewed: env.Renewed, ClockOffset: env.ClockOffset,
 			Sign: authclient.New(env.Client).SignJob, Watch: b.watchEndpoints, ResolverFile: svc.HostConf,
-			NodeResolver: b.resolver.Address, WatchOwn: b.watchOwnEndpoints,
+			NodeResolver: b.resolver.Address, WatchOwn: b.watchOwnEndpoints, WatchFloating: b.floating.WatchAll,
 			Placed: func(ctx context.Context, claim proxy.Placement) (bool, error) {
 				return isPlaced(ctx, env.Standing, claim)
 			},

@@ -6,6 +6,7 @@ import (
 	"missingos/fs/nodefs"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
+	"missingos/srv/internal/address"
 	"missingos/srv/meta"
 	"missingos/srv/replica"
 	"missingos/srv/tree"
@@ -32,15 +33,16 @@ func (b *set) nodesTree() tree.Tree {
 				}
 				return b.logService.BeforeRemoval(dc.WithPrincipal(ctx, dc.System(env.Node)), n)
 			},
+			HandOver: func(ctx context.Context, n dc.NodeID) { b.addresses.HandOver(ctx, n) },
 			MayDecommission: func(ctx context.Context, n dc.NodeID) error {
 				return b.mayDecommission(dc.WithPrincipal(ctx, dc.System(env.Node)), env.Meta, n)
 			},
 		})
-		kind := b.auth.Attach(service.Kind())
+		kind := b.withAddresses(env, b.auth.Attach(service.Kind()))
 		kind.UsesReserve = true
 		return tree.Parts{
-			Dirs: map[string]synth.Dir{"nodes": nodefs.New(env.Meta)}, Kinds: []replica.Kind{kind},
-			Guard: service.Guard(env.Auth),
+			Dirs:  map[string]synth.Dir{"nodes": nodefs.NewWithAddresses(env.Meta, address.Client{Env: env})},
+			Kinds: []replica.Kind{kind}, Guard: service.Guard(env.Auth),
 		}, nil
 	}}
 }

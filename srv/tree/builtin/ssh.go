@@ -14,7 +14,7 @@ func (b *set) sshTree() tree.Tree {
 	return tree.Tree{Name: "ssh", Open: func(env *tree.Env) (tree.Parts, error) {
 		server := sshlogin.New(sshlogin.Config{
 			Env: env, Users: authClient(env), Jobs: b.jobs, Files: b.files,
-			WebURL: func() string { return b.webURL(env) },
+			WebURL: func() string { return b.floatingWebURL(env) },
 			Service: func(ctx context.Context, name string) (*dcpb.SvcService, []proxy.Endpoint, error) {
 				s, err := b.services.Lookup(ctx, name)
 				if err != nil {

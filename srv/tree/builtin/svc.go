@@ -36,6 +36,7 @@ func (b *set) svcTree() tree.Tree {
 				return fmt.Errorf("--dns %s: %w", b.settings.DNS, err)
 			} else if address != "" {
 				env.Log.Info("answering DNS", "address", address)
+				b.dnsAddress.set(address)
 			}
 			return nil
 		}
@@ -60,8 +61,9 @@ func (b *set) svcTree() tree.Tree {
 			Dirs:           map[string]synth.Dir{"svc": svcfs.NewWithRegistry(services, discovery.Targets, registrar)},
 			HTTP:           map[string]http.Handler{"GET /api/v1/discovery": overHTTP},
 			RegisterDirect: b.registry.Register, Guard: b.registry.Guard(),
-			Run:   []tree.Loop{b.services.Run, registrar.Run, relay},
-			Start: func() error { return listening(sockets.Start()) },
+			Run:        []tree.Loop{b.services.Run, registrar.Run, relay},
+			RunMounted: []tree.Loop{func(ctx context.Context) { b.serveFloatingDNS(ctx, names) }},
+			Start:      func() error { return listening(sockets.Start()) },
 			Close: func(ctx context.Context) error {
 				if next := env.Handover(); next != nil {
 					return errors.Join(registrar.Suspend(ctx, next), b.services.Suspend(next), sockets.Suspend(next))

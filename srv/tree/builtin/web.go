@@ -39,16 +39,45 @@ func (b *set) webTree() tree.Tree {
 			users.Formats = env.Gates()
 			site.Users, site.Sessions, site.CodeFlows, site.Provider = users, env.Auth, users, env.Auth.Provider
 		}
-		server, err := web.Listen(b.settings.Web, site)
-		if err != nil {
-			return tree.Parts{}, err
-		}
-		b.web = server
-		return tree.Parts{
-			Run: []tree.Loop{func(context.Context) { server.Serve() }}, Close: server.Close,
+		parts := tree.Parts{
 			Mount: func(cfg *fs.Config) { storage.trees = cfg.Rooms },
-		}, nil
+			Close: func(ctx context.Context) error {
+				if server := b.web.Load(); server != nil {
+					return server.Close(ctx)
+				}
+				return nil
+			},
+		}
+		serve := []tree.Loop{func(context.Context) { b.web.Load().Serve() }}
+		if b.floating.Awaited() {
+			parts.Start, parts.RunMounted = func() error { return b.listenForWeb(site) }, serve
+			return parts, nil
+		}
+		parts.Run = serve
+		return parts, b.listenForWeb(site)
 	}}
+}
+
+func (b *set) listenForWeb(site web.Site) error {
+	cfg := b.settings.Web
+	if err := cfg.Validate(); err != nil {
+		return err
+	}
+	if cfg.Listener == nil {
+		l, err := b.floating.ListenAsFlagged(cfg.Address)
+		if err != nil {
+			return dc.Errorf(dc.Busy, "serve --web", cfg.Address, "%w", err)
+		}
+		cfg.Listener = b.floating.Extend(l)
+	}
+	server, err := web.Listen(cfg, site)
+	if err != nil {
+		_ = cfg.Listener.Close()
+		return err
+	}
+	b.web.Store(server)
+	b.webAddress.set(server.Addr().String())
+	return nil
 }
 
 func (b *set) pageSources(env *tree.Env) page.Sources {

@@ -64,6 +64,8 @@ func apply(tx storage.Tx, c *command.MetaCommand) (*command.MetaResult, error) {
 		return place(tx, op.Place)
 	case *command.MetaCommand_SetReplicas:
 		return setReplicas(tx, op.SetReplicas)
+	case *command.MetaCommand_ChangeAddress:
+		return changeAddress(tx, op.ChangeAddress)
 	case *command.MetaCommand_GroupStarted:
 		return groupStarted(tx, op.GroupStarted)
 	case *command.MetaCommand_CreateDescriptor:

@@ -22,7 +22,7 @@ type Recovery struct {
 	Cluster *command.MetaCluster
 	// Nodes are added, or give their state, address and version to the stored record, and the key if it has none.
 	Nodes []*command.MetaNode
-	// Groups are added, or give their nodes and their founder to the stored record, and the format if it has none.
+	// Groups are added, or give their nodes, founder and addresses to the stored record, and the format if it has none.
 	Groups []*command.MetaGroup
 	// Descriptors are added unless their id is known.
 	Descriptors []*command.MetaDescriptor
@@ -68,8 +68,10 @@ func Recover(tx storage.Tx, r Recovery) {
 		if stored, ok := Group(tx, dc.GroupID(g.Id)); ok {
 			stored.Nodes, stored.Bootstrap, stored.Prefer = g.Nodes, g.Bootstrap, 0
 			stored.Format = laterFormat(stored.Format, g.Format)
+			stored.Addresses = g.Addresses
 			g = stored
 		}
+		forgetHolders(tx, g.Addresses)
 		putGroup(tx, g)
 	}
 	for _, d := range r.Descriptors {

@@ -21,9 +21,11 @@ func Restore(e *edit.Editor, init []byte) {
 	var old *command.MetaCluster
 	var groups []*command.MetaGroup
 	var members []string
+	var addresses []*command.MetaAddress
 	e.View(func(r storage.Reader) {
 		old, _ = Cluster(r)
 		groups, members = slices.Collect(Groups(r)), memberNames(r)
+		addresses = withheldAddresses(r)
 	})
 	rowkinds.Meta.Clear(e)
 	e.Each(prefix([]byte{rowUserGroup}), func(tx storage.Tx, _, value []byte) {
@@ -51,7 +53,7 @@ func Restore(e *edit.Editor, init []byte) {
 			}
 		}
 		own, _ := Group(tx, dc.MetaGroup)
-		own.FormerMembers = members
+		own.FormerMembers, own.Addresses = members, addresses
 		putGroup(tx, own)
 	})
 }

@@ -61,6 +61,7 @@ func salvageCluster(p *edit.Pass, r Remainder, floor uint64, report edit.Report)
 		if k := groupKey(dc.GroupID(g.Id)); p.Lost(k) {
 			if p.Set(k, codec.Encode(g)); dc.GroupID(g.Id) == dc.MetaGroup {
 				report("the number of replicas", "is the default again, if it had been set")
+				report("the floating addresses", "are lost, if there were any")
 			}
 		}
 	}

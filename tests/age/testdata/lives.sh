@@ -177,6 +177,14 @@ life_of_login() {
 	rm -rf "data/home/$1"
 }
 
+# The nodes share the test's network namespace, so each of them can hold it.
+life_of_address() {
+	local ip=10.77.0.$((2 + RANDOM % 250))
+	dcctl address add "$ip/24"
+	eventually dcctl address move "$ip" n$((1 + RANDOM % 3))
+	dcctl address rm "$ip"
+}
+
 life_of_token() { dcctl node token --ttl 5s 2>/dev/null; }
 
 ## The log and metrics

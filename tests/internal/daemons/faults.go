@@ -69,6 +69,9 @@ func (c *Cluster) Kill(nodes ...int) (start func()) { return c.end(syscall.SIGKI
 // Stop is [Cluster.Kill] for an orderly and final stop.
 func (c *Cluster) Stop(nodes ...int) (start func()) { return c.end(syscall.SIGINT, nodes) }
 
+// Terminate is [Cluster.Kill] for the stop of a planned restart.
+func (c *Cluster) Terminate(nodes ...int) (start func()) { return c.end(syscall.SIGTERM, nodes) }
+
 // Pause stops daemons with SIGSTOP, until the returned function is called.
 func (c *Cluster) Pause(nodes ...int) (resume func()) {
 	signalAll := func(sig syscall.Signal) {
@@ -128,21 +131,27 @@ func pause(least, most float64) func(*Cluster, int, *rand.Rand) {
 	}
 }
 
-// cutOff makes packets between a node and the other nodes vanish. Clients at the bridge still reach it.
 func cutOff(least, most float64) func(*Cluster, int, *rand.Rand) {
 	return func(c *Cluster, node int, r *rand.Rand) {
-		onEachLink := func(script string) {
-			for other := 1; other <= c.Size(); other++ {
-				if other != node {
-					c.Nets[node].Sh(script, netns.Address(other))
-					c.Nets[other].Sh(script, netns.Address(node))
-				}
+		heal := c.Cut(node)
+		c.Last(r, least, most)
+		heal()
+	}
+}
+
+// Cut makes packets between a node and the other nodes vanish, until the returned function is called. Clients at the
+// bridge still reach it.
+func (c *Cluster) Cut(node int) (heal func()) {
+	onEachLink := func(script string) {
+		for other := 1; other <= c.Size(); other++ {
+			if other != node {
+				c.Nets[node].Sh(script, netns.Address(other))
+				c.Nets[other].Sh(script, netns.Address(node))
 			}
 		}
-		onEachLink("ip neighbour replace %s dev eth0 lladdr 02:00:00:00:00:ff nud permanent")
-		c.Last(r, least, most)
-		onEachLink("ip neighbour del %s dev eth0")
 	}
+	onEachLink("ip neighbour replace %s dev eth0 lladdr 02:00:00:00:00:ff nud permanent")
+	return func() { onEachLink("ip neighbour del %s dev eth0") }
 }
 
 // firewall drops the packets of the connections that a node accepts ("input") or makes ("output").

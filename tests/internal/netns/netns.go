@@ -75,24 +75,33 @@ func (ns Namespace) Sh(format string, args ...any) {
 
 // Dial connects to a numeric TCP address from inside the namespace.
 func (ns Namespace) Dial(address string, timeout time.Duration) (conn net.Conn, err error) {
+	err = ns.Do(func() error {
+		conn, err = net.DialTimeout("tcp", address, timeout)
+		return err
+	})
+	return conn, err
+}
+
+// Do runs work on a thread that is inside the namespace. The sockets that work opens stay there.
+func (ns Namespace) Do(work func() error) error {
 	target, err := os.Open("/proc/" + ns.PID + "/ns/net")
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer target.Close()
 	runtime.LockOSThread()
 	own, err := os.Open("/proc/thread-self/ns/net")
 	if err != nil {
 		runtime.UnlockOSThread()
-		return nil, err
+		return err
 	}
 	defer own.Close()
 	if err = unix.Setns(int(target.Fd()), unix.CLONE_NEWNET); err == nil {
-		conn, err = net.DialTimeout("tcp", address, timeout)
+		err = work()
 	}
 	if back := unix.Setns(int(own.Fd()), unix.CLONE_NEWNET); back != nil {
-		return conn, errors.Join(err, back) // the thread stays locked, and ends with the goroutine
+		return errors.Join(err, back) // the thread stays locked, and ends with the goroutine
 	}
 	runtime.UnlockOSThread()
-	return conn, err
+	return err
 }

@@ -53,6 +53,7 @@ func (t *test) plainPart() part {
 	case t.in("tests/script") && t.name == "TestFaults/leader":
 		return tour
 	case t.in("tests/survive", "tests/model", "tests/linear", "tests/upgrade", "tests/same", "tests/age",
+		"tests/floating",
 		"tests/fleet"):
 		return daemons
 	case t.in("tests/etcd") && strings.HasPrefix(t.name, "TestAFullKeySpace"):

@@ -256,6 +256,11 @@ command: 'cat /run/secrets/password >index.html; exec busybox httpd -f -p \$PORT
 END
 done
 dcctl job scale web 2
+if test -e nodes/.dc/ctl; then # since 0.16
+	dcctl address add 10.77.0.100/24
+	eventually test -s svc/web
+	dcctl address add 10.77.0.101/24 --service web
+fi
 submit ada <<<'{name: store, type: service, command: [sleep, infinity], network: private, ports: {db: 5432},
   accept: [ada/ssh], cpu-limit: 2, memory-limit: 200M, disconnected: keep}'
 submit <<<"{name: holder, type: service, $on_lost_node,

@@ -191,7 +191,7 @@ func metaRecovery(c *recoverypb.MetaChange, cluster *command.MetaCluster) metama
 	for _, g := range c.Map.GetGroups() {
 		r.Groups = append(r.Groups, &command.MetaGroup{
 			Id: g.Id, Name: g.Name, Kind: g.Kind, Want: g.Want, Nodes: g.Nodes, Bootstrap: g.Bootstrap,
-			Format: g.Format, Restoring: g.Restoring, FormerMembers: g.FormerMembers,
+			Format: g.Format, Restoring: g.Restoring, FormerMembers: g.FormerMembers, Addresses: g.Addresses,
 		})
 	}
 	for _, d := range c.Descriptors {

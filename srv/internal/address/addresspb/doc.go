@@ -1,0 +1,2 @@
+// Package addresspb has the messages and services of package address.
+package addresspb
