@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"missingos/tests/internal/binaries"
 	"missingos/tests/need"
 )
 
@@ -16,7 +17,7 @@ var transcriptBlock = regexp.MustCompile("(?ms)^```console\n(.*?)^```$")
 // TestCornerCases plays each transcript of the page as a session, so every command must print what the page shows and
 // end with that status. The transcripts share one cluster, and each uses names of its own.
 func TestCornerCases(t *testing.T) {
-	need.Program(t, "etcdctl", "getfattr", "jq", "python3", "setpriv", "xz")
+	need.Program(t, "curl", "etcdctl", "getfattr", "jq", "logger", "python3", "setpriv", "xz")
 	if ok, err := condition("images"); err != nil || !ok || os.Geteuid() != 0 {
 		need.Missing(t, fmt.Sprintf("root, and support for images (%v)", err))
 	}
@@ -37,6 +38,7 @@ func TestCornerCases(t *testing.T) {
 	if len(healthy) == 0 {
 		t.Fatal("the page has no transcripts")
 	}
+	build(t, programs(t, binaries.Real), "dc-s3")
 	c := up(t, time.Minute)
 	for _, at := range append(healthy, faulty...) {
 		home := t.TempDir()
