@@ -54,6 +54,13 @@ await_nodes() {
 		and (.groups | length > 1 and all(
 		.leader != \"0\" and (.change // \"\") == \"\" and (.replicas | length >= ([$members, 3] | min)
 		and all(.role == \"voter\" and .health == \"ok\"))))" status
+	eventually offers_tasks "$1"
+}
+
+# offers_tasks N: succeed if the scheduler has the offers of N nodes. A node makes its first only after its trials.
+offers_tasks() {
+	jq -es --argjson n "$1" 'map(select(.state == "up" and .capacity.tasks > 0)) | length >= $n' jobs/.dc/nodes.json \
+		>/dev/null
 }
 
 # s3 METHOD PATH [OPTION...]: send a request with ada's key.
