@@ -48,7 +48,11 @@ func checkPremises(t *testing.T, p picture) {
 			t.Errorf("after the set-up, %s is %q, want it to have %q", key, p.value(key), part)
 		}
 	}
+	_, hasAddresses := p["/dc/nodes/.dc/ctl:add-address"]
 	for key, value := range p {
+		if key == "address ls:exit" && value == "2" && !hasAddresses { // the last release lacks the command
+			continue
+		}
 		if command, ok := strings.CutSuffix(key, ":exit"); ok && command[0] != '/' && value != "0" {
 			t.Errorf("after the set-up, dcctl %s exits with %s", command, value)
 		}
