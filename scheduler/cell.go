@@ -342,7 +342,8 @@ func newVersion(j *Job, record *work.Version) *Version {
 			!s.OwnUsers && !record.Delegation.GetContained()
 		v.requires = append(v.requires, notHostOnly(asHostRoot))
 	}
-	if s.ChangesUser(j.Owner, record.ByRoot) { // a worker may speak only for the owner of a job
+	// A worker may speak only for the owner of a job.
+	if s.ChangesUser(j.Owner, record.ByRoot) || s.ProgramsChangeUser(j.Owner, record.ByRoot) {
 		v.requires = append(v.requires, jobspec.Constraint{Label: "role", Op: "!=", Value: "worker"})
 	}
 	if !record.Unreserved {

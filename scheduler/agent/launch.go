@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"missingos/scheduler/driver"
@@ -19,6 +20,9 @@ func (a *Agent) launch(ctx context.Context, as *work.Assignment, t *driver.Task)
 	t.Contained = !t.Spec.Host && (enforce || a.cfg.Worker || as.Delegation.GetContained())
 	if a.cfg.Worker && t.Spec.ChangesUser(t.Owner, t.ByRoot) {
 		return nil, fmt.Errorf("user: on a worker a task runs as its owner, not as %s", t.Spec.User)
+	}
+	if a.cfg.Worker && t.Spec.ProgramsChangeUser(t.Owner, t.ByRoot) {
+		return nil, errors.New("user: on a worker the programs of a task run as its owner")
 	}
 	t.ByRoot = t.ByRoot && !a.cfg.Worker // a worker may speak only for the owner, not for an image's User
 

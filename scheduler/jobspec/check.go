@@ -125,7 +125,8 @@ func (p *parser) check() error {
 	p.checkOverridden("parallel", s.Parallel)
 	return cmp.Or(p.checkMounts(), p.checkVolumes(), p.checkNetwork(), p.checkIngress(), p.checkOOM(), p.checkArgs(),
 		p.checkSurge(), p.checkPullSecret(), p.checkSbatch(), p.checkDisks(), p.checkDocker(),
-		p.checkDisconnected(), p.checkCheck("health", &s.Health), p.checkCheck("live", &s.Live))
+		p.checkDisconnected(), p.checkCheck("health", &s.Health), p.checkCheck("live", &s.Live),
+		p.checkSecretUses(s.targets()), p.checkPrograms())
 }
 
 // checkOverridden warns of a number that a later array has replaced.
@@ -137,12 +138,12 @@ func (p *parser) checkOverridden(key string, now int) {
 
 func (p *parser) checkCheck(section string, c *Check) error {
 	where, said := p.seen[section]
-	switch ways := min(1, len(c.HTTP)) + min(1, len(c.TCP)) + min(1, len(c.Command)); {
+	switch ways := min(1, len(c.HTTP)) + min(1, len(c.TCP)) + min(1, len(c.GRPC)) + min(1, len(c.Command)); {
 	case !said, ways == 0 && section == "health" && p.spec.Image != "": // see [Spec.HealthWith]
 	case ways != 1:
-		return refuse(where, "%s needs one of http, tcp and command", section)
-	case len(c.Command) == 0 && p.spec.Port(cmp.Or(c.TCP, c.Port)) < 0:
-		return refuse(where, "%s needs its port: add ports: {%s: 0}", section, cmp.Or(c.TCP, c.Port, "http"))
+		return refuse(where, "%s needs one of http, tcp and command, or grpc", section)
+	case len(c.Command) == 0 && p.spec.Port(cmp.Or(c.TCP, c.GRPC, c.Port)) < 0:
+		return refuse(where, "%s needs its port: add ports: {%s: 0}", section, cmp.Or(c.TCP, c.GRPC, c.Port, "http"))
 	}
 	return nil
 }

@@ -26,6 +26,8 @@ type Docker struct {
 	Sysctls              map[string]string
 	ExtraHosts           []ExtraHost
 	TmpfsOptions         map[string]string // by path in Spec.Tmpfs, with commas between them
+	SecretEnv            map[string]string // names in Spec.Secrets, by variable
+	SecretPaths          map[string]string // likewise by path
 }
 
 // An ExtraHost is a line of a task's /etc/hosts.
@@ -59,6 +61,8 @@ func (d *Docker) keys() []key {
 		{"sysctls", textMap(&d.Sysctls, checkSysctlValue), "with docker: NAME: VALUE, for a task's own namespaces"},
 		{"extra-hosts", d.extraHosts(), "with docker: HOST=ADDRESS for /etc/hosts; host-gateway is the node"},
 		{"tmpfs-options", textMap(&d.TmpfsOptions, checkTmpfsOptions), "with docker: PATH: size=10m,mode=755,exec"},
+		{"secret-env", textMap(&d.SecretEnv, checkSecretVariable), "with docker: VARIABLE: NAME, of a name in secrets"},
+		{"secret-paths", textMap(&d.SecretPaths, checkSecretPath), "with docker: PATH: NAME, a file with that secret"},
 	}
 }
 

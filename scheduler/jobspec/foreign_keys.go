@@ -20,11 +20,12 @@ var ourKeys = map[string]string{
 	"killsignal": "stop-signal", "imagepullsecrets": "pull-secret", "runasuser": "user", "privileged": "host",
 	"cpus": "cpu", "cores": "cpu", "memlimit": "memory-limit", "memorymax": "memory-limit", "gpus": "gpu",
 	"shmsize": "shm", "pidslimit": "pids", "networkmode": "network", "extrahosts": "hosts",
+	"initcontainers": "before", "sidecar": "sidecars", "emptydir": "scratch",
 }
 
 const (
-	ofKubernetes = "this is a key of Kubernetes; a spec describes one program, and begins like `name: web`, " +
-		"`type: service`, `image: nginx`"
+	ofKubernetes = "this is a key of Kubernetes; `dcctl job convert` turns a manifest into a spec, which begins like " +
+		"`name: web`, `type: service`, `image: nginx`"
 	ofNomad = "this is a key of Nomad; a spec has no groups, and one task's keys stand at its top"
 )
 

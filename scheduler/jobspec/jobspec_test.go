@@ -154,6 +154,7 @@ func FuzzParseNeverPanicsAndCanonicalParses(f *testing.F) {
 	f.Add("command: [a]\nenv: {A: b}\n")
 	f.Add(fullYAML)
 	f.Add(volumesYAML)
+	f.Add(programsYAML)
 	f.Add(fullScript)
 	f.Fuzz(func(t *testing.T, text string) {
 		s, err := Parse([]byte(text))

@@ -39,6 +39,9 @@ type parser struct {
 	options map[string]option // of sbatch, by long name
 	slurm   bool              // the value being read has Slurm's spelling, which says what a bare number means
 
+	itemOf   string               // before or sidecars, if the parser reads one program
+	programs map[*Program]*parser // that have read them
+
 	warnings []warning
 	// objection is the first fault that refuses a new spec. Specs that are kept may have it, and must stay readable.
 	objection error
@@ -94,6 +97,7 @@ func newParser(text []byte, m mode) *parser {
 	return &parser{
 		spec: s, text: text, keys: s.keys(), mode: m,
 		seen: map[string]at{}, items: map[string]int{}, given: map[string]word{}, options: map[string]option{},
+		programs: map[*Program]*parser{},
 	}
 }
 
@@ -114,6 +118,9 @@ func (p *parser) find(where at, name string) (*key, error) {
 		return &p.keys[i], nil
 	}
 	known := p.section(section)
+	if advice := p.adviseOnProgramKey(section); advice != "" && known == nil {
+		return nil, refuse(where, "%s", advice)
+	}
 	if known == nil {
 		for _, k := range p.keys {
 			first, _, _ := strings.Cut(k.name, ".")
@@ -138,6 +145,9 @@ func (p *parser) section(name string) (keys []string) {
 func (p *parser) setLine(where at, k *key, line string) error {
 	if k.name == "args" {
 		return p.setArgsLine(where, k, line)
+	}
+	if k.form == programsForm {
+		return p.setProgramsLine(where, k, line)
 	}
 	items := []string{line}
 	if k.form < listForm || k.form == commandForm {

@@ -10,11 +10,22 @@ type object = map[string]any
 
 // Schema is the JSON Schema of a spec in YAML, for editors. It knows keys and forms; Parse refuses more.
 func Schema() ([]byte, error) {
+	all := keysSchema(defaultKeys())
+	for alias, name := range aliases {
+		all["properties"].(object)[alias] = object{"$ref": "#/properties/" + name}
+	}
+	all["$schema"], all["title"] = "https://json-schema.org/draft/2020-12/schema", "A job of /dc/jobs"
+	b, err := json.MarshalIndent(all, "", "  ")
+	return append(b, '\n'), err
+}
+
+// keysSchema describes a mapping of these keys.
+func keysSchema(keys []key) object {
 	closed := func(properties object) object {
 		return object{"type": "object", "additionalProperties": false, "properties": properties}
 	}
 	sections := map[string]object{"": {}}
-	for _, k := range defaultKeys() {
+	for _, k := range keys {
 		section, name, nested := strings.Cut(k.name, ".")
 		if !nested {
 			section, name = "", k.name
@@ -25,13 +36,7 @@ func Schema() ([]byte, error) {
 		}
 		sections[section][name] = k.schema()
 	}
-	for alias, name := range aliases {
-		sections[""][alias] = object{"$ref": "#/properties/" + name}
-	}
-	all := closed(sections[""])
-	all["$schema"], all["title"] = "https://json-schema.org/draft/2020-12/schema", "A job of /dc/jobs"
-	b, err := json.MarshalIndent(all, "", "  ")
-	return append(b, '\n'), err
+	return closed(sections[""])
 }
 
 func (k *key) schema() object {
@@ -55,6 +60,9 @@ func (k *key) schema() object {
 		route := fieldsSchema(new(Route).fields())
 		delete(o, "type")
 		o["anyOf"] = []object{route, {"type": "array", "items": route}}
+	case k.form == programsForm:
+		delete(o, "type")
+		maps.Copy(o, programsSchema(k.name == "sidecars"))
 	case k.name == "expose":
 		o["enum"], o["default"] = []string{"ports", "all"}, items[0]
 	case k.name == "time" || k.name == "array" || k.name == "user" || k.name == "stop-signal":

@@ -52,6 +52,9 @@ type Spec struct {
 	Metrics string   // the name of the port whose /metrics is scraped
 	Secrets []string // names in /dc/auth/secrets
 
+	Programs []*Program // those of before and then the sidecars, each in the order of the spec
+	Scratch  []string   // sorted paths
+
 	MetricsPath string // that is scraped in the place of /metrics, unless it is empty
 
 	OwnUsers bool // a task without an image is root of a user namespace with its owner's range of ids
@@ -126,7 +129,7 @@ type Port struct {
 	Number int
 }
 
-// A Check asks whether a task is well, in at most one of three ways.
+// A Check asks whether a task is well, in at most one of four ways.
 type Check struct {
 	HTTP, TCP                string
 	Command                  []string
@@ -135,10 +138,13 @@ type Check struct {
 	Failures                 int
 
 	StartInterval time.Duration `json:",omitempty"` // replaces Interval within Grace, until the check first passes
+	GRPC          string        `json:",omitempty"` // the name of a port
 }
 
 // Wanted tells whether the spec has the check.
-func (c *Check) Wanted() bool { return c.HTTP != "" || c.TCP != "" || len(c.Command) > 0 }
+func (c *Check) Wanted() bool {
+	return c.HTTP != "" || c.TCP != "" || c.GRPC != "" || len(c.Command) > 0
+}
 
 // Update says how a service's tasks are replaced.
 type Update struct {
@@ -202,10 +208,11 @@ const HostOnlyLabel = "dc.host-only"
 // Requires gives the constraints, with those that other keys imply.
 func (s *Spec) Requires() []Constraint {
 	all := slices.Clone(s.Constraints)
-	if s.Image != "" {
+	if s.Image != "" || s.programsHaveImages() {
 		all = append(all, Constraint{ImagesLabel, "==", "true"})
 	}
-	if len(s.Secrets) > 0 || len(s.Mounts) > 0 || len(s.Volumes) > 0 || s.Private || s.OwnUsers {
+	if len(s.Secrets) > 0 || len(s.Mounts) > 0 || len(s.Volumes) > 0 || s.Private || s.OwnUsers ||
+		len(s.Scratch) > 0 || s.programsNeedSandbox() {
 		all = append(all, Constraint{SandboxLabel, "==", "true"})
 	}
 	if s.HasDisk() || s.HasSnapshot() {

@@ -49,6 +49,12 @@ var keys013 = []string{
 	"hosts", "expose", "publish", "egress", "ingress", "sbatch",
 }
 
+// keys016 are the keys that release 0.15 cannot read.
+var keys016 = []string{
+	"poll", "sbatch.own-services", "scratch", "before", "sidecars", "secret-env", "secret-paths", "health.grpc",
+	"live.grpc",
+}
+
 // Read accepts a new spec or refuses it, with the errors of [Parse]. Every node reads the text that is kept, so while
 // format012 is shut, #SBATCH lines only give a warning and what release 0.11 cannot read is dc.Unsupported.
 func Read(text []byte, format012 dc.Gate) (*Submission, error) {
@@ -114,7 +120,7 @@ func ReadWithTrees(text []byte, format012 dc.Gate, trees []string) (*Submission,
 	if kept.spec.HasSnapshot() {
 		sub.Key015 = "volumes: a snapshot of a disk"
 	}
-	for _, name := range []string{"poll", "sbatch.own-services"} {
+	for _, name := range keys016 {
 		if _, said := kept.seen[name]; said {
 			sub.Key016 = name
 		}

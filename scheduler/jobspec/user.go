@@ -3,6 +3,7 @@ package jobspec
 import (
 	"fmt"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -39,6 +40,13 @@ func (s *Spec) UserGID() (gid uint32, ok bool) {
 	_, group, _ := strings.Cut(s.User, ":")
 	id, err := strconv.ParseUint(group, 10, 32)
 	return uint32(id), err == nil
+}
+
+// ProgramsChangeUser is [Spec.ChangesUser] for the programs that name a user of their own.
+func (s *Spec) ProgramsChangeUser(owner *work.Owner, byRoot bool) bool {
+	return !s.OwnUsers && slices.ContainsFunc(s.Programs, func(p *Program) bool {
+		return p.Own.User != "" && s.ProgramSpec(p).ChangesUser(owner, byRoot)
+	})
 }
 
 // ChangesUser tells whether the tasks of a version must have other ids in /dc than their owner. Those of an image need

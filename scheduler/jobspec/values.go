@@ -26,10 +26,11 @@ const (
 	flagForm
 	metricsForm // a single value or a mapping; get gives YAML
 	listForm
-	commandForm // a list, or a line for the shell
-	mapForm     // its items are NAME=VALUE
-	volumesForm // a mapping of mappings: set takes the short form of an item, and get gives YAML
-	routesForm  // a mapping or a list of them; set and get are as for volumesForm
+	commandForm  // a list, or a line for the shell
+	mapForm      // its items are NAME=VALUE
+	volumesForm  // a mapping of mappings: set takes the short form of an item, and get gives YAML
+	routesForm   // a mapping or a list of them; set and get are as for volumesForm
+	programsForm // a mapping or a list of them, each read like a spec; get gives YAML
 )
 
 // A value reads and writes one field. Of lists and mappings set takes one item and get gives all.

@@ -86,6 +86,8 @@ func (p *parser) entry(where at, name string, v *yaml.Node) error {
 	switch p.checkTag(name, v); {
 	case v.Kind == yaml.AliasNode:
 		return refuse(place(v), "%s: aliases are not read; write the value itself", name)
+	case k.form == programsForm:
+		return p.setPrograms(k, v)
 	case v.Tag == "!!bool" && k.form == flagForm:
 		return p.setLine(place(v), k, strings.ToLower(v.Value))
 	case v.Tag == "!!float" && k.form == numberForm: // to JSON, 3.0 is a whole number
@@ -211,7 +213,7 @@ func flow(f form, items []string) string {
 			items[i] = quote(name) + ": " + quote(v)
 		case commandForm:
 			items[i] = strconv.Quote(item)
-		case volumesForm, routesForm, metricsForm:
+		case volumesForm, routesForm, metricsForm, programsForm:
 		default:
 			items[i] = quote(item)
 		}
@@ -219,7 +221,7 @@ func flow(f form, items []string) string {
 	switch f {
 	case mapForm, volumesForm:
 		return "{" + strings.Join(items, ", ") + "}"
-	case listForm, commandForm, routesForm:
+	case listForm, commandForm, routesForm, programsForm:
 		return "[" + strings.Join(items, ", ") + "]"
 	}
 	return items[0]

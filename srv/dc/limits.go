@@ -115,6 +115,8 @@ const (
 	MaxJobSignals    = 16   // on their way to the tasks of a job
 	MaxJobQuotas     = 10_000
 	MaxJobLog        = 64 * MiB           // kept of a job's log: the latest
+	MaxPrograms      = 16                 // in before and sidecars together
+	MaxScratch       = 64                 // scratch directories of a task
 	MaxTaskOutput    = 16 * MiB           // kept of each of a task's two outputs: the latest
 	MaxEndedTasks    = 1000               // whose directories a node keeps
 	MaxImageBytes    = 64 * GiB           // unpacked

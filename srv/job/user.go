@@ -19,6 +19,12 @@ func (c *Config) mayBeAnybody(p dc.Principal) bool {
 
 // byRoot tells whether the node is to look up the user of a spec or of its image, and the tasks act as that in /dc.
 func (c *Config) byRoot(p dc.Principal, spec *jobspec.Spec) bool {
+	if spec.Image != "" && len(spec.Programs) > 0 { // all programs of a task have one identity in /dc
+		return false
+	}
+	if c.mayBeAnybody(p) && checkProgramUsers(p, spec) != nil {
+		return true
+	}
 	// An image's user is one of /dc only for the specs of release 0.12, which had no references. Nor had it the key
 	// expand, which all services of Compose have.
 	if _, pulled := spec.ImageRef(); pulled || spec.Image != "" && spec.Verbatim {
@@ -36,10 +42,26 @@ func (c *Config) byRoot(p dc.Principal, spec *jobspec.Spec) bool {
 }
 
 func (c *Config) checkUser(p dc.Principal, spec *jobspec.Spec) error {
-	if spec.User == "" || spec.Image != "" || c.mayBeAnybody(p) { // the users of an image are not those of /dc
+	if spec.Image != "" || c.mayBeAnybody(p) { // the users of an image are not those of /dc
 		return nil
 	}
+	if err := checkProgramUsers(p, spec); err != nil || spec.User == "" {
+		return err
+	}
 	return checkOwnUser(p, spec)
+}
+
+// checkProgramUsers is checkOwnUser for the programs that run as users of the node.
+func checkProgramUsers(p dc.Principal, spec *jobspec.Spec) error {
+	for _, program := range spec.Programs {
+		if program.Own.User == "" || spec.Image != "" || spec.OwnUsers {
+			continue
+		}
+		if err := checkOwnUser(p, program.Own); err != nil {
+			return dc.Errorf(dc.Denied, "", "", "%v: %w", program, err)
+		}
+	}
+	return nil
 }
 
 // checkOwnUser refuses a user other than p, and a group that p does not have.

@@ -33,6 +33,7 @@ type Start struct {
 	Env           []string               `protobuf:"bytes,7,rep,name=env,proto3" json:"env,omitempty"`           // NAME=VALUE, which replace the task's variables
 	Workdir       string                 `protobuf:"bytes,8,opt,name=workdir,proto3" json:"workdir,omitempty"`   // an absolute path in the task
 	Port          uint32                 `protobuf:"varint,9,opt,name=port,proto3" json:"port,omitempty"`        // in place of a command: a connection to the server that the task has on that TCP port
+	Program       string                 `protobuf:"bytes,10,opt,name=program,proto3" json:"program,omitempty"`  // a name in before or sidecars; empty for the task's command
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -128,6 +129,13 @@ func (x *Start) GetPort() uint32 {
 		return x.Port
 	}
 	return 0
+}
+
+func (x *Start) GetProgram() string {
+	if x != nil {
+		return x.Program
+	}
+	return ""
 }
 
 // Size is that of a terminal, in characters.
@@ -341,7 +349,7 @@ var File_session_proto protoreflect.FileDescriptor
 
 const file_session_proto_rawDesc = "" +
 	"\n" +
-	"\rsession.proto\x12\rdc.session.v1\"\xea\x01\n" +
+	"\rsession.proto\x12\rdc.session.v1\"\x84\x02\n" +
 	"\x05Start\x12\x18\n" +
 	"\acommand\x18\x01 \x03(\tR\acommand\x12/\n" +
 	"\bterminal\x18\x02 \x01(\v2\x13.dc.session.v1.SizeR\bterminal\x12\x12\n" +
@@ -351,7 +359,9 @@ const file_session_proto_rawDesc = "" +
 	"\x04user\x18\x06 \x01(\tR\x04user\x12\x10\n" +
 	"\x03env\x18\a \x03(\tR\x03env\x12\x18\n" +
 	"\aworkdir\x18\b \x01(\tR\aworkdir\x12\x12\n" +
-	"\x04port\x18\t \x01(\rR\x04port\"4\n" +
+	"\x04port\x18\t \x01(\rR\x04port\x12\x18\n" +
+	"\aprogram\x18\n" +
+	" \x01(\tR\aprogram\"4\n" +
 	"\x04Size\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\rR\x04rows\x12\x18\n" +
 	"\acolumns\x18\x02 \x01(\rR\acolumns\"\\\n" +

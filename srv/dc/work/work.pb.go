@@ -801,6 +801,64 @@ func (LocalVolume_State) EnumDescriptor() ([]byte, []int) {
 	return file_work_proto_rawDescGZIP(), []int{48, 0}
 }
 
+type Program_State int32
+
+const (
+	Program_WAITING    Program_State = 0 // it has not been started yet
+	Program_RUNNING    Program_State = 1
+	Program_RESTARTING Program_State = 2 // a sidecar that has ended, and waits for its next start
+	Program_SUCCEEDED  Program_State = 3 // of before
+	Program_FAILED     Program_State = 4 // which has failed the attempt
+	Program_STOPPED    Program_State = 5 // with its task
+)
+
+// Enum value maps for Program_State.
+var (
+	Program_State_name = map[int32]string{
+		0: "WAITING",
+		1: "RUNNING",
+		2: "RESTARTING",
+		3: "SUCCEEDED",
+		4: "FAILED",
+		5: "STOPPED",
+	}
+	Program_State_value = map[string]int32{
+		"WAITING":    0,
+		"RUNNING":    1,
+		"RESTARTING": 2,
+		"SUCCEEDED":  3,
+		"FAILED":     4,
+		"STOPPED":    5,
+	}
+)
+
+func (x Program_State) Enum() *Program_State {
+	p := new(Program_State)
+	*p = x
+	return p
+}
+
+func (x Program_State) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Program_State) Descriptor() protoreflect.EnumDescriptor {
+	return file_work_proto_enumTypes[13].Descriptor()
+}
+
+func (Program_State) Type() protoreflect.EnumType {
+	return &file_work_proto_enumTypes[13]
+}
+
+func (x Program_State) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Program_State.Descriptor instead.
+func (Program_State) EnumDescriptor() ([]byte, []int) {
+	return file_work_proto_rawDescGZIP(), []int{49, 0}
+}
+
 // A Job is one run of a name.
 type Job struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -2231,9 +2289,10 @@ type Version struct {
 	Delegation *Delegation `protobuf:"bytes,8,opt,name=delegation,proto3" json:"delegation,omitempty"`
 	AnyLocal   bool        `protobuf:"varint,9,opt,name=any_local,json=anyLocal,proto3" json:"any_local,omitempty"` // its submitter may be any user, so its tasks may have local volumes that are by_root, and publish privileged ports
 	// If the spec's image is a reference, one of these is set, behind the gate of 0.13.
-	Image         string `protobuf:"bytes,20,opt,name=image,proto3" json:"image,omitempty"`            // the reference in full, with the digest that all tasks run
-	Pull          *Pull  `protobuf:"bytes,21,opt,name=pull,proto3" json:"pull,omitempty"`              // until that is known
-	Unreserved    bool   `protobuf:"varint,60,opt,name=unreserved,proto3" json:"unreserved,omitempty"` // its tasks take none of a node's capacity; behind the gate of 0.15
+	Image         string   `protobuf:"bytes,20,opt,name=image,proto3" json:"image,omitempty"`                                      // the reference in full, with the digest that all tasks run
+	ProgramImages []string `protobuf:"bytes,22,rep,name=program_images,json=programImages,proto3" json:"program_images,omitempty"` // like image, for each of jobspec.Spec.Programs; "" for one without a reference
+	Pull          *Pull    `protobuf:"bytes,21,opt,name=pull,proto3" json:"pull,omitempty"`                                        // until that is known
+	Unreserved    bool     `protobuf:"varint,60,opt,name=unreserved,proto3" json:"unreserved,omitempty"`                           // its tasks take none of a node's capacity; behind the gate of 0.15
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2338,6 +2397,13 @@ func (x *Version) GetImage() string {
 	return ""
 }
 
+func (x *Version) GetProgramImages() []string {
+	if x != nil {
+		return x.ProgramImages
+	}
+	return nil
+}
+
 func (x *Version) GetPull() *Pull {
 	if x != nil {
 		return x.Pull
@@ -2380,6 +2446,7 @@ type Task struct {
 	TimedOut       bool                   `protobuf:"varint,23,opt,name=timed_out,json=timedOut,proto3" json:"timed_out,omitempty"`                     // this attempt was ended by its time limit
 	Consumed       *Consumed              `protobuf:"bytes,24,opt,name=consumed,proto3" json:"consumed,omitempty"`                                      // by this attempt, once it has ended
 	Gpus           []uint32               `protobuf:"varint,25,rep,packed,name=gpus,proto3" json:"gpus,omitempty"`                                      // their numbers on its node, while it runs; behind the gate of 0.15
+	Programs       []*Program             `protobuf:"bytes,26,rep,name=programs,proto3" json:"programs,omitempty"`                                      // of this attempt, in the order of jobspec.Spec.Programs; behind the gate of 0.16
 	NodeGone       bool                   `protobuf:"varint,30,opt,name=node_gone,json=nodeGone,proto3" json:"node_gone,omitempty"`                     // it has ended, and its node has been removed or is a former one; only in replies to queries
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -2586,6 +2653,13 @@ func (x *Task) GetConsumed() *Consumed {
 func (x *Task) GetGpus() []uint32 {
 	if x != nil {
 		return x.Gpus
+	}
+	return nil
+}
+
+func (x *Task) GetPrograms() []*Program {
+	if x != nil {
+		return x.Programs
 	}
 	return nil
 }
@@ -3703,6 +3777,7 @@ type Outcome struct {
 	TimedOut      bool                   `protobuf:"varint,15,opt,name=timed_out,json=timedOut,proto3" json:"timed_out,omitempty"`            // likewise
 	Consumed      *Consumed              `protobuf:"bytes,16,opt,name=consumed,proto3" json:"consumed,omitempty"`                             // only of tasks of sbatch, and with the formats of 0.14
 	Gpus          []uint32               `protobuf:"varint,17,rep,packed,name=gpus,proto3" json:"gpus,omitempty"`                             // see Task; only with the formats of 0.15
+	Programs      []*Program             `protobuf:"bytes,18,rep,name=programs,proto3" json:"programs,omitempty"`                             // see Task
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3852,6 +3927,13 @@ func (x *Outcome) GetConsumed() *Consumed {
 func (x *Outcome) GetGpus() []uint32 {
 	if x != nil {
 		return x.Gpus
+	}
+	return nil
+}
+
+func (x *Outcome) GetPrograms() []*Program {
+	if x != nil {
+		return x.Programs
 	}
 	return nil
 }
@@ -4049,7 +4131,8 @@ type Assignment struct {
 	ByRoot        bool                   `protobuf:"varint,10,opt,name=by_root,json=byRoot,proto3" json:"by_root,omitempty"`
 	Delegation    *Delegation            `protobuf:"bytes,11,opt,name=delegation,proto3" json:"delegation,omitempty"` // see Version
 	Version       uint32                 `protobuf:"varint,12,opt,name=version,proto3" json:"version,omitempty"`
-	Image         string                 `protobuf:"bytes,40,opt,name=image,proto3" json:"image,omitempty"` // see Version
+	Image         string                 `protobuf:"bytes,40,opt,name=image,proto3" json:"image,omitempty"`                                      // see Version
+	ProgramImages []string               `protobuf:"bytes,42,rep,name=program_images,json=programImages,proto3" json:"program_images,omitempty"` // likewise
 	Breakpoints   *Breakpoints           `protobuf:"bytes,20,opt,name=breakpoints,proto3" json:"breakpoints,omitempty"`
 	Ids           uint32                 `protobuf:"varint,41,opt,name=ids,proto3" json:"ids,omitempty"`                           // see Job
 	LowPorts      bool                   `protobuf:"varint,30,opt,name=low_ports,json=lowPorts,proto3" json:"low_ports,omitempty"` // its tasks may publish privileged ports
@@ -4179,6 +4262,13 @@ func (x *Assignment) GetImage() string {
 		return x.Image
 	}
 	return ""
+}
+
+func (x *Assignment) GetProgramImages() []string {
+	if x != nil {
+		return x.ProgramImages
+	}
+	return nil
 }
 
 func (x *Assignment) GetBreakpoints() *Breakpoints {
@@ -4927,6 +5017,7 @@ type Exec struct {
 	Attempt       *Attempt               `protobuf:"bytes,1,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Command       []string               `protobuf:"bytes,2,rep,name=command,proto3" json:"command,omitempty"`
 	Stdin         []byte                 `protobuf:"bytes,3,opt,name=stdin,proto3" json:"stdin,omitempty"`
+	Program       string                 `protobuf:"bytes,4,opt,name=program,proto3" json:"program,omitempty"` // a name in before or sidecars; empty for the task's command
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4980,6 +5071,13 @@ func (x *Exec) GetStdin() []byte {
 		return x.Stdin
 	}
 	return nil
+}
+
+func (x *Exec) GetProgram() string {
+	if x != nil {
+		return x.Program
+	}
+	return ""
 }
 
 // An ExecOutput is a piece of its answer; the last has the exit status.
@@ -5540,6 +5638,99 @@ func (x *LocalVolume) GetByRoot() bool {
 	return false
 }
 
+// A Program is the state of an item of before or of sidecars, in one attempt.
+type Program struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Sidecar       bool                   `protobuf:"varint,2,opt,name=sidecar,proto3" json:"sidecar,omitempty"`
+	State         Program_State          `protobuf:"varint,3,opt,name=state,proto3,enum=dc.work.v1.Program_State" json:"state,omitempty"`
+	Pid           uint32                 `protobuf:"varint,4,opt,name=pid,proto3" json:"pid,omitempty"` // on its node, while it runs
+	Restarts      uint32                 `protobuf:"varint,5,opt,name=restarts,proto3" json:"restarts,omitempty"`
+	Ready         bool                   `protobuf:"varint,6,opt,name=ready,proto3" json:"ready,omitempty"`  // a sidecar that runs, and passes its health check if it has one
+	Reason        string                 `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"` // why it last ended, or why it is not ready
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Program) Reset() {
+	*x = Program{}
+	mi := &file_work_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Program) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Program) ProtoMessage() {}
+
+func (x *Program) ProtoReflect() protoreflect.Message {
+	mi := &file_work_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Program.ProtoReflect.Descriptor instead.
+func (*Program) Descriptor() ([]byte, []int) {
+	return file_work_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *Program) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Program) GetSidecar() bool {
+	if x != nil {
+		return x.Sidecar
+	}
+	return false
+}
+
+func (x *Program) GetState() Program_State {
+	if x != nil {
+		return x.State
+	}
+	return Program_WAITING
+}
+
+func (x *Program) GetPid() uint32 {
+	if x != nil {
+		return x.Pid
+	}
+	return 0
+}
+
+func (x *Program) GetRestarts() uint32 {
+	if x != nil {
+		return x.Restarts
+	}
+	return 0
+}
+
+func (x *Program) GetReady() bool {
+	if x != nil {
+		return x.Ready
+	}
+	return false
+}
+
+func (x *Program) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 // Near are the nodes that hold an input, those with most of it first.
 type Version_Near struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -5550,7 +5741,7 @@ type Version_Near struct {
 
 func (x *Version_Near) Reset() {
 	*x = Version_Near{}
-	mi := &file_work_proto_msgTypes[50]
+	mi := &file_work_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5562,7 +5753,7 @@ func (x *Version_Near) String() string {
 func (*Version_Near) ProtoMessage() {}
 
 func (x *Version_Near) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[50]
+	mi := &file_work_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5597,7 +5788,7 @@ type Sight_File struct {
 
 func (x *Sight_File) Reset() {
 	*x = Sight_File{}
-	mi := &file_work_proto_msgTypes[53]
+	mi := &file_work_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5609,7 +5800,7 @@ func (x *Sight_File) String() string {
 func (*Sight_File) ProtoMessage() {}
 
 func (x *Sight_File) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[53]
+	mi := &file_work_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5842,7 +6033,7 @@ const file_work_proto_rawDesc = "" +
 	"\x06Stages\x12\x16\n" +
 	"\x06splits\x18\x01 \x01(\rR\x06splits\x12\x1a\n" +
 	"\breducers\x18\x02 \x01(\rR\breducers\x12\x18\n" +
-	"\abackups\x18\x03 \x03(\rR\abackups\"\x91\x03\n" +
+	"\abackups\x18\x03 \x03(\rR\abackups\"\xb8\x03\n" +
 	"\aVersion\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\rR\x06number\x12\x12\n" +
@@ -5855,13 +6046,14 @@ const file_work_proto_rawDesc = "" +
 	"delegation\x18\b \x01(\v2\x16.dc.work.v1.DelegationR\n" +
 	"delegation\x12\x1b\n" +
 	"\tany_local\x18\t \x01(\bR\banyLocal\x12\x14\n" +
-	"\x05image\x18\x14 \x01(\tR\x05image\x12$\n" +
+	"\x05image\x18\x14 \x01(\tR\x05image\x12%\n" +
+	"\x0eprogram_images\x18\x16 \x03(\tR\rprogramImages\x12$\n" +
 	"\x04pull\x18\x15 \x01(\v2\x10.dc.work.v1.PullR\x04pull\x12\x1e\n" +
 	"\n" +
 	"unreserved\x18< \x01(\bR\n" +
 	"unreserved\x1a\x1c\n" +
 	"\x04Near\x12\x14\n" +
-	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"\xdc\a\n" +
+	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"\x8d\b\n" +
 	"\x04Task\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12,\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x16.dc.work.v1.Task.StateR\x05state\x12\x18\n" +
@@ -5890,7 +6082,8 @@ const file_work_proto_rawDesc = "" +
 	"\rout_of_memory\x18\x16 \x01(\bR\voutOfMemory\x12\x1b\n" +
 	"\ttimed_out\x18\x17 \x01(\bR\btimedOut\x120\n" +
 	"\bconsumed\x18\x18 \x01(\v2\x14.dc.work.v1.ConsumedR\bconsumed\x12\x12\n" +
-	"\x04gpus\x18\x19 \x03(\rR\x04gpus\x12\x1b\n" +
+	"\x04gpus\x18\x19 \x03(\rR\x04gpus\x12/\n" +
+	"\bprograms\x18\x1a \x03(\v2\x13.dc.work.v1.ProgramR\bprograms\x12\x1b\n" +
 	"\tnode_gone\x18\x1e \x01(\bR\bnodeGone\"U\n" +
 	"\x05State\x12\v\n" +
 	"\aPENDING\x10\x00\x12\n" +
@@ -6047,7 +6240,7 @@ const file_work_proto_rawDesc = "" +
 	"\x04KILL\x10\v\x12\n" +
 	"\n" +
 	"\x06RETIRE\x10\f\x12\r\n" +
-	"\tUNRESERVE\x10\x14\"\xb1\x04\n" +
+	"\tUNRESERVE\x10\x14\"\xe2\x04\n" +
 	"\aOutcome\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\rR\x04task\x12\x14\n" +
@@ -6066,7 +6259,8 @@ const file_work_proto_rawDesc = "" +
 	"\rout_of_memory\x18\x0e \x01(\bR\voutOfMemory\x12\x1b\n" +
 	"\ttimed_out\x18\x0f \x01(\bR\btimedOut\x120\n" +
 	"\bconsumed\x18\x10 \x01(\v2\x14.dc.work.v1.ConsumedR\bconsumed\x12\x12\n" +
-	"\x04gpus\x18\x11 \x03(\rR\x04gpus\"E\n" +
+	"\x04gpus\x18\x11 \x03(\rR\x04gpus\x12/\n" +
+	"\bprograms\x18\x12 \x03(\v2\x13.dc.work.v1.ProgramR\bprograms\"E\n" +
 	"\x04What\x12\v\n" +
 	"\aRUNNING\x10\x00\x12\r\n" +
 	"\tSUCCEEDED\x10\x01\x12\n" +
@@ -6090,7 +6284,7 @@ const file_work_proto_rawDesc = "" +
 	"\x04same\x18\x02 \x01(\bR\x04same\x12\x19\n" +
 	"\blease_ms\x18\x03 \x01(\x03R\aleaseMs\x128\n" +
 	"\vassignments\x18\x04 \x03(\v2\x16.dc.work.v1.AssignmentR\vassignments\x121\n" +
-	"\aremoved\x18\x05 \x03(\v2\x17.dc.work.v1.LocalVolumeR\aremoved\"\xe5\x04\n" +
+	"\aremoved\x18\x05 \x03(\v2\x17.dc.work.v1.LocalVolumeR\aremoved\"\x8c\x05\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
@@ -6108,7 +6302,8 @@ const file_work_proto_rawDesc = "" +
 	"delegation\x18\v \x01(\v2\x16.dc.work.v1.DelegationR\n" +
 	"delegation\x12\x18\n" +
 	"\aversion\x18\f \x01(\rR\aversion\x12\x14\n" +
-	"\x05image\x18( \x01(\tR\x05image\x129\n" +
+	"\x05image\x18( \x01(\tR\x05image\x12%\n" +
+	"\x0eprogram_images\x18* \x03(\tR\rprogramImages\x129\n" +
 	"\vbreakpoints\x18\x14 \x01(\v2\x17.dc.work.v1.BreakpointsR\vbreakpoints\x12\x10\n" +
 	"\x03ids\x18) \x01(\rR\x03ids\x12\x1b\n" +
 	"\tlow_ports\x18\x1e \x01(\bR\blowPorts\x12'\n" +
@@ -6195,11 +6390,12 @@ const file_work_proto_rawDesc = "" +
 	"\n" +
 	"cpu_micros\x18\x01 \x01(\x03R\tcpuMicros\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x03R\vmemoryBytes\x12\x1c\n" +
-	"\tprocesses\x18\x03 \x01(\rR\tprocesses\"e\n" +
+	"\tprocesses\x18\x03 \x01(\rR\tprocesses\"\x7f\n" +
 	"\x04Exec\x12-\n" +
 	"\aattempt\x18\x01 \x01(\v2\x13.dc.work.v1.AttemptR\aattempt\x12\x18\n" +
 	"\acommand\x18\x02 \x03(\tR\acommand\x12\x14\n" +
-	"\x05stdin\x18\x03 \x01(\fR\x05stdin\"^\n" +
+	"\x05stdin\x18\x03 \x01(\fR\x05stdin\x12\x18\n" +
+	"\aprogram\x18\x04 \x01(\tR\aprogram\"^\n" +
 	"\n" +
 	"ExecOutput\x12\x16\n" +
 	"\x06stdout\x18\x01 \x01(\fR\x06stdout\x12\x16\n" +
@@ -6265,7 +6461,24 @@ const file_work_proto_rawDesc = "" +
 	"\x03NEW\x10\x00\x12\b\n" +
 	"\x04MADE\x10\x01\x12\v\n" +
 	"\aREMOVED\x10\x02\x12\b\n" +
-	"\x04GONE\x10\x03B\x17Z\x15missingos/srv/dc/workb\x06proto3"
+	"\x04GONE\x10\x03\"\x9f\x02\n" +
+	"\aProgram\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\asidecar\x18\x02 \x01(\bR\asidecar\x12/\n" +
+	"\x05state\x18\x03 \x01(\x0e2\x19.dc.work.v1.Program.StateR\x05state\x12\x10\n" +
+	"\x03pid\x18\x04 \x01(\rR\x03pid\x12\x1a\n" +
+	"\brestarts\x18\x05 \x01(\rR\brestarts\x12\x14\n" +
+	"\x05ready\x18\x06 \x01(\bR\x05ready\x12\x16\n" +
+	"\x06reason\x18\a \x01(\tR\x06reason\"Y\n" +
+	"\x05State\x12\v\n" +
+	"\aWAITING\x10\x00\x12\v\n" +
+	"\aRUNNING\x10\x01\x12\x0e\n" +
+	"\n" +
+	"RESTARTING\x10\x02\x12\r\n" +
+	"\tSUCCEEDED\x10\x03\x12\n" +
+	"\n" +
+	"\x06FAILED\x10\x04\x12\v\n" +
+	"\aSTOPPED\x10\x05B\x17Z\x15missingos/srv/dc/workb\x06proto3"
 
 var (
 	file_work_proto_rawDescOnce sync.Once
@@ -6279,8 +6492,8 @@ func file_work_proto_rawDescGZIP() []byte {
 	return file_work_proto_rawDescData
 }
 
-var file_work_proto_enumTypes = make([]protoimpl.EnumInfo, 13)
-var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
+var file_work_proto_enumTypes = make([]protoimpl.EnumInfo, 14)
+var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
 var file_work_proto_goTypes = []any{
 	(Job_Kind)(0),          // 0: dc.work.v1.Job.Kind
 	(Job_Phase)(0),         // 1: dc.work.v1.Job.Phase
@@ -6295,137 +6508,142 @@ var file_work_proto_goTypes = []any{
 	(Outcome_What)(0),      // 10: dc.work.v1.Outcome.What
 	(Look_At)(0),           // 11: dc.work.v1.Look.At
 	(LocalVolume_State)(0), // 12: dc.work.v1.LocalVolume.State
-	(*Job)(nil),            // 13: dc.work.v1.Job
-	(*Interrupted)(nil),    // 14: dc.work.v1.Interrupted
-	(*Restored)(nil),       // 15: dc.work.v1.Restored
-	(*Health)(nil),         // 16: dc.work.v1.Health
-	(*Freeze)(nil),         // 17: dc.work.v1.Freeze
-	(*Owner)(nil),          // 18: dc.work.v1.Owner
-	(*Signal)(nil),         // 19: dc.work.v1.Signal
-	(*Dependency)(nil),     // 20: dc.work.v1.Dependency
-	(*Shape)(nil),          // 21: dc.work.v1.Shape
-	(*Sbatch)(nil),         // 22: dc.work.v1.Sbatch
-	(*Pull)(nil),           // 23: dc.work.v1.Pull
-	(*Stages)(nil),         // 24: dc.work.v1.Stages
-	(*Version)(nil),        // 25: dc.work.v1.Version
-	(*Task)(nil),           // 26: dc.work.v1.Task
-	(*Consumed)(nil),       // 27: dc.work.v1.Consumed
-	(*Sealed)(nil),         // 28: dc.work.v1.Sealed
-	(*Span)(nil),           // 29: dc.work.v1.Span
-	(*Tasks)(nil),          // 30: dc.work.v1.Tasks
-	(*Node)(nil),           // 31: dc.work.v1.Node
-	(*Event)(nil),          // 32: dc.work.v1.Event
-	(*Events)(nil),         // 33: dc.work.v1.Events
-	(*Quota)(nil),          // 34: dc.work.v1.Quota
-	(*Settings)(nil),       // 35: dc.work.v1.Settings
-	(*BackupAlerts)(nil),   // 36: dc.work.v1.BackupAlerts
-	(*Control)(nil),        // 37: dc.work.v1.Control
-	(*Plan)(nil),           // 38: dc.work.v1.Plan
-	(*Placement)(nil),      // 39: dc.work.v1.Placement
-	(*Eviction)(nil),       // 40: dc.work.v1.Eviction
-	(*Decision)(nil),       // 41: dc.work.v1.Decision
-	(*Outcome)(nil),        // 42: dc.work.v1.Outcome
-	(*Heartbeat)(nil),      // 43: dc.work.v1.Heartbeat
-	(*Orders)(nil),         // 44: dc.work.v1.Orders
-	(*Assignment)(nil),     // 45: dc.work.v1.Assignment
-	(*Peers)(nil),          // 46: dc.work.v1.Peers
-	(*Allocation)(nil),     // 47: dc.work.v1.Allocation
-	(*Endpoint)(nil),       // 48: dc.work.v1.Endpoint
-	(*Load)(nil),           // 49: dc.work.v1.Load
-	(*HeldGPU)(nil),        // 50: dc.work.v1.HeldGPU
-	(*Attempt)(nil),        // 51: dc.work.v1.Attempt
-	(*Look)(nil),           // 52: dc.work.v1.Look
-	(*Sight)(nil),          // 53: dc.work.v1.Sight
-	(*Usage)(nil),          // 54: dc.work.v1.Usage
-	(*Exec)(nil),           // 55: dc.work.v1.Exec
-	(*ExecOutput)(nil),     // 56: dc.work.v1.ExecOutput
-	(*Delegation)(nil),     // 57: dc.work.v1.Delegation
-	(*Placed)(nil),         // 58: dc.work.v1.Placed
-	(*Breakpoints)(nil),    // 59: dc.work.v1.Breakpoints
-	(*Breakpoint)(nil),     // 60: dc.work.v1.Breakpoint
-	(*LocalVolume)(nil),    // 61: dc.work.v1.LocalVolume
-	nil,                    // 62: dc.work.v1.Job.PlacedEntry
-	(*Version_Near)(nil),   // 63: dc.work.v1.Version.Near
-	nil,                    // 64: dc.work.v1.Node.LabelsEntry
-	nil,                    // 65: dc.work.v1.Peers.HostsEntry
-	(*Sight_File)(nil),     // 66: dc.work.v1.Sight.File
-	nil,                    // 67: dc.work.v1.Placed.MountsEntry
+	(Program_State)(0),     // 13: dc.work.v1.Program.State
+	(*Job)(nil),            // 14: dc.work.v1.Job
+	(*Interrupted)(nil),    // 15: dc.work.v1.Interrupted
+	(*Restored)(nil),       // 16: dc.work.v1.Restored
+	(*Health)(nil),         // 17: dc.work.v1.Health
+	(*Freeze)(nil),         // 18: dc.work.v1.Freeze
+	(*Owner)(nil),          // 19: dc.work.v1.Owner
+	(*Signal)(nil),         // 20: dc.work.v1.Signal
+	(*Dependency)(nil),     // 21: dc.work.v1.Dependency
+	(*Shape)(nil),          // 22: dc.work.v1.Shape
+	(*Sbatch)(nil),         // 23: dc.work.v1.Sbatch
+	(*Pull)(nil),           // 24: dc.work.v1.Pull
+	(*Stages)(nil),         // 25: dc.work.v1.Stages
+	(*Version)(nil),        // 26: dc.work.v1.Version
+	(*Task)(nil),           // 27: dc.work.v1.Task
+	(*Consumed)(nil),       // 28: dc.work.v1.Consumed
+	(*Sealed)(nil),         // 29: dc.work.v1.Sealed
+	(*Span)(nil),           // 30: dc.work.v1.Span
+	(*Tasks)(nil),          // 31: dc.work.v1.Tasks
+	(*Node)(nil),           // 32: dc.work.v1.Node
+	(*Event)(nil),          // 33: dc.work.v1.Event
+	(*Events)(nil),         // 34: dc.work.v1.Events
+	(*Quota)(nil),          // 35: dc.work.v1.Quota
+	(*Settings)(nil),       // 36: dc.work.v1.Settings
+	(*BackupAlerts)(nil),   // 37: dc.work.v1.BackupAlerts
+	(*Control)(nil),        // 38: dc.work.v1.Control
+	(*Plan)(nil),           // 39: dc.work.v1.Plan
+	(*Placement)(nil),      // 40: dc.work.v1.Placement
+	(*Eviction)(nil),       // 41: dc.work.v1.Eviction
+	(*Decision)(nil),       // 42: dc.work.v1.Decision
+	(*Outcome)(nil),        // 43: dc.work.v1.Outcome
+	(*Heartbeat)(nil),      // 44: dc.work.v1.Heartbeat
+	(*Orders)(nil),         // 45: dc.work.v1.Orders
+	(*Assignment)(nil),     // 46: dc.work.v1.Assignment
+	(*Peers)(nil),          // 47: dc.work.v1.Peers
+	(*Allocation)(nil),     // 48: dc.work.v1.Allocation
+	(*Endpoint)(nil),       // 49: dc.work.v1.Endpoint
+	(*Load)(nil),           // 50: dc.work.v1.Load
+	(*HeldGPU)(nil),        // 51: dc.work.v1.HeldGPU
+	(*Attempt)(nil),        // 52: dc.work.v1.Attempt
+	(*Look)(nil),           // 53: dc.work.v1.Look
+	(*Sight)(nil),          // 54: dc.work.v1.Sight
+	(*Usage)(nil),          // 55: dc.work.v1.Usage
+	(*Exec)(nil),           // 56: dc.work.v1.Exec
+	(*ExecOutput)(nil),     // 57: dc.work.v1.ExecOutput
+	(*Delegation)(nil),     // 58: dc.work.v1.Delegation
+	(*Placed)(nil),         // 59: dc.work.v1.Placed
+	(*Breakpoints)(nil),    // 60: dc.work.v1.Breakpoints
+	(*Breakpoint)(nil),     // 61: dc.work.v1.Breakpoint
+	(*LocalVolume)(nil),    // 62: dc.work.v1.LocalVolume
+	(*Program)(nil),        // 63: dc.work.v1.Program
+	nil,                    // 64: dc.work.v1.Job.PlacedEntry
+	(*Version_Near)(nil),   // 65: dc.work.v1.Version.Near
+	nil,                    // 66: dc.work.v1.Node.LabelsEntry
+	nil,                    // 67: dc.work.v1.Peers.HostsEntry
+	(*Sight_File)(nil),     // 68: dc.work.v1.Sight.File
+	nil,                    // 69: dc.work.v1.Placed.MountsEntry
 }
 var file_work_proto_depIdxs = []int32{
 	0,  // 0: dc.work.v1.Job.kind:type_name -> dc.work.v1.Job.Kind
 	1,  // 1: dc.work.v1.Job.phase:type_name -> dc.work.v1.Job.Phase
-	18, // 2: dc.work.v1.Job.owner:type_name -> dc.work.v1.Owner
+	19, // 2: dc.work.v1.Job.owner:type_name -> dc.work.v1.Owner
 	2,  // 3: dc.work.v1.Job.update:type_name -> dc.work.v1.Job.Update
-	62, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
-	17, // 5: dc.work.v1.Job.freeze:type_name -> dc.work.v1.Freeze
-	59, // 6: dc.work.v1.Job.breakpoints:type_name -> dc.work.v1.Breakpoints
-	19, // 7: dc.work.v1.Job.signals:type_name -> dc.work.v1.Signal
-	20, // 8: dc.work.v1.Job.awaits:type_name -> dc.work.v1.Dependency
-	24, // 9: dc.work.v1.Job.stages:type_name -> dc.work.v1.Stages
-	16, // 10: dc.work.v1.Job.health:type_name -> dc.work.v1.Health
-	14, // 11: dc.work.v1.Job.interrupted:type_name -> dc.work.v1.Interrupted
-	20, // 12: dc.work.v1.Interrupted.awaits:type_name -> dc.work.v1.Dependency
+	64, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
+	18, // 5: dc.work.v1.Job.freeze:type_name -> dc.work.v1.Freeze
+	60, // 6: dc.work.v1.Job.breakpoints:type_name -> dc.work.v1.Breakpoints
+	20, // 7: dc.work.v1.Job.signals:type_name -> dc.work.v1.Signal
+	21, // 8: dc.work.v1.Job.awaits:type_name -> dc.work.v1.Dependency
+	25, // 9: dc.work.v1.Job.stages:type_name -> dc.work.v1.Stages
+	17, // 10: dc.work.v1.Job.health:type_name -> dc.work.v1.Health
+	15, // 11: dc.work.v1.Job.interrupted:type_name -> dc.work.v1.Interrupted
+	21, // 12: dc.work.v1.Interrupted.awaits:type_name -> dc.work.v1.Dependency
 	3,  // 13: dc.work.v1.Restored.state:type_name -> dc.work.v1.Restored.State
 	4,  // 14: dc.work.v1.Dependency.on:type_name -> dc.work.v1.Dependency.On
 	0,  // 15: dc.work.v1.Shape.kind:type_name -> dc.work.v1.Job.Kind
-	20, // 16: dc.work.v1.Shape.after:type_name -> dc.work.v1.Dependency
-	24, // 17: dc.work.v1.Shape.stages:type_name -> dc.work.v1.Stages
+	21, // 16: dc.work.v1.Shape.after:type_name -> dc.work.v1.Dependency
+	25, // 17: dc.work.v1.Shape.stages:type_name -> dc.work.v1.Stages
 	5,  // 18: dc.work.v1.Shape.restart:type_name -> dc.work.v1.Shape.Restart
-	22, // 19: dc.work.v1.Shape.sbatch:type_name -> dc.work.v1.Sbatch
-	21, // 20: dc.work.v1.Pull.shape:type_name -> dc.work.v1.Shape
-	63, // 21: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
-	57, // 22: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
-	23, // 23: dc.work.v1.Version.pull:type_name -> dc.work.v1.Pull
+	23, // 19: dc.work.v1.Shape.sbatch:type_name -> dc.work.v1.Sbatch
+	22, // 20: dc.work.v1.Pull.shape:type_name -> dc.work.v1.Shape
+	65, // 21: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
+	58, // 22: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
+	24, // 23: dc.work.v1.Version.pull:type_name -> dc.work.v1.Pull
 	6,  // 24: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
 	7,  // 25: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
-	28, // 26: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
-	27, // 27: dc.work.v1.Task.consumed:type_name -> dc.work.v1.Consumed
-	29, // 28: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
-	29, // 29: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
-	26, // 30: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
-	64, // 31: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
-	32, // 32: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
-	34, // 33: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
-	36, // 34: dc.work.v1.Settings.backup_alerts:type_name -> dc.work.v1.BackupAlerts
-	8,  // 35: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
-	17, // 36: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
-	59, // 37: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
-	39, // 38: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
-	40, // 39: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
-	41, // 40: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
-	7,  // 41: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
-	9,  // 42: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
-	10, // 43: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
-	28, // 44: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
-	63, // 45: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
-	27, // 46: dc.work.v1.Outcome.consumed:type_name -> dc.work.v1.Consumed
-	45, // 47: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
-	61, // 48: dc.work.v1.Orders.removed:type_name -> dc.work.v1.LocalVolume
-	18, // 49: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
-	19, // 50: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
-	47, // 51: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
-	57, // 52: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
-	59, // 53: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
-	46, // 54: dc.work.v1.Assignment.peers:type_name -> dc.work.v1.Peers
-	65, // 55: dc.work.v1.Peers.hosts:type_name -> dc.work.v1.Peers.HostsEntry
-	31, // 56: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
-	50, // 57: dc.work.v1.Load.gpus:type_name -> dc.work.v1.HeldGPU
-	51, // 58: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
-	11, // 59: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
-	29, // 60: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
-	66, // 61: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
-	54, // 62: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
-	51, // 63: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
-	18, // 64: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
-	57, // 65: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
-	67, // 66: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
-	60, // 67: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
-	12, // 68: dc.work.v1.LocalVolume.state:type_name -> dc.work.v1.LocalVolume.State
-	69, // [69:69] is the sub-list for method output_type
-	69, // [69:69] is the sub-list for method input_type
-	69, // [69:69] is the sub-list for extension type_name
-	69, // [69:69] is the sub-list for extension extendee
-	0,  // [0:69] is the sub-list for field type_name
+	29, // 26: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
+	28, // 27: dc.work.v1.Task.consumed:type_name -> dc.work.v1.Consumed
+	63, // 28: dc.work.v1.Task.programs:type_name -> dc.work.v1.Program
+	30, // 29: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
+	30, // 30: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
+	27, // 31: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
+	66, // 32: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
+	33, // 33: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
+	35, // 34: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
+	37, // 35: dc.work.v1.Settings.backup_alerts:type_name -> dc.work.v1.BackupAlerts
+	8,  // 36: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
+	18, // 37: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
+	60, // 38: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
+	40, // 39: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
+	41, // 40: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
+	42, // 41: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
+	7,  // 42: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
+	9,  // 43: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
+	10, // 44: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
+	29, // 45: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
+	65, // 46: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
+	28, // 47: dc.work.v1.Outcome.consumed:type_name -> dc.work.v1.Consumed
+	63, // 48: dc.work.v1.Outcome.programs:type_name -> dc.work.v1.Program
+	46, // 49: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
+	62, // 50: dc.work.v1.Orders.removed:type_name -> dc.work.v1.LocalVolume
+	19, // 51: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
+	20, // 52: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
+	48, // 53: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
+	58, // 54: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
+	60, // 55: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
+	47, // 56: dc.work.v1.Assignment.peers:type_name -> dc.work.v1.Peers
+	67, // 57: dc.work.v1.Peers.hosts:type_name -> dc.work.v1.Peers.HostsEntry
+	32, // 58: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
+	51, // 59: dc.work.v1.Load.gpus:type_name -> dc.work.v1.HeldGPU
+	52, // 60: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
+	11, // 61: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
+	30, // 62: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
+	68, // 63: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
+	55, // 64: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
+	52, // 65: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
+	19, // 66: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
+	58, // 67: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
+	69, // 68: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
+	61, // 69: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
+	12, // 70: dc.work.v1.LocalVolume.state:type_name -> dc.work.v1.LocalVolume.State
+	13, // 71: dc.work.v1.Program.state:type_name -> dc.work.v1.Program.State
+	72, // [72:72] is the sub-list for method output_type
+	72, // [72:72] is the sub-list for method input_type
+	72, // [72:72] is the sub-list for extension type_name
+	72, // [72:72] is the sub-list for extension extendee
+	0,  // [0:72] is the sub-list for field type_name
 }
 
 func init() { file_work_proto_init() }
@@ -6442,8 +6660,8 @@ func file_work_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_work_proto_rawDesc), len(file_work_proto_rawDesc)),
-			NumEnums:      13,
-			NumMessages:   55,
+			NumEnums:      14,
+			NumMessages:   56,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
