@@ -32,7 +32,7 @@ func (j *job) findTask(ctx context.Context, k string, index uint32) (synth.Node,
 	if _, _, err := t.read(ctx); err != nil {
 		return nil, err
 	}
-	children := append(synth.StatusFiles("status", k+"/status", t.status), synth.StatusFiles("usage", k+"/usage", t.usage)...)
+	children := append(t.statusFiles(k+"/status"), synth.StatusFiles("usage", k+"/usage", t.usage)...)
 	return synth.Static(k, append(children, []synth.Named{
 		{Name: "ctl", Node: synth.Ctl(k+"/ctl", synth.CtlSpec{Attr: j.owned(0o644), Commands: j.taskVerbs(&index)})},
 		{Name: "env", Node: t.sight(k+"/env", work.Look_ENV)},
@@ -120,11 +120,7 @@ func (t task) sight(key string, at work.Look_At) synth.File {
 	return synth.Stream(key, synth.StreamSpec{Attr: t.job.owned(0o400), Open: open, Ends: true})
 }
 
-func (t task) status(ctx context.Context) ([]synth.Pair, error) {
-	now, node, err := t.read(ctx)
-	if err != nil {
-		return nil, err
-	}
+func (t task) status(ctx context.Context, now *work.Task, node string) []synth.Pair {
 	pairs := []synth.Pair{
 		{Key: "state", Value: work.Word(now.State)},
 		{Key: "ready", Value: now.ReadyMs != 0},
@@ -147,7 +143,7 @@ func (t task) status(ctx context.Context) ([]synth.Pair, error) {
 	if now.OutOfMemory {
 		pairs = append(pairs, synth.Pair{Key: "oom", Value: true})
 	}
-	return pairs, nil
+	return pairs
 }
 
 // recentEvents is in how many of a job's last commands the loss of a task's previous attempt is looked for.

@@ -182,6 +182,9 @@ func (s *Service) Report(ctx context.Context, r *dcpb.JobsReportRequest) (*dcpb.
 			o.Node, o.Reason = id, strings.ToValidUTF8(o.Reason[:min(len(o.Reason), maxReasonBytes)], "")
 			o.Gpus = o.Gpus[:min(len(o.Gpus), dc.MaxNodeDevices)]
 		}
+		if o, err = s.cfg.boundPrograms(o); err != nil {
+			return nil, err
+		}
 		one.outcomes, one.bytes = append(one.outcomes, o), one.bytes+proto.Size(o)
 	}
 	if len(one.outcomes) > dc.MaxPlanSteps || one.bytes > dc.MaxCommandBytes/2 {

@@ -88,6 +88,7 @@ func (j *openJob) runs(t *work.Task, o *work.Outcome) {
 	if len(o.Gpus) > 0 {
 		t.Gpus = o.Gpus
 	}
+	j.notePrograms(t, o)
 	if j.noteOutOfMemory(t, o); t.Cause == work.Task_NONE {
 		t.Reason = o.Reason
 	}
@@ -134,7 +135,7 @@ func (j *openJob) leave(t *work.Task, o *work.Outcome) {
 	}
 	t.State, t.EndedMs, t.Exit, t.Sealed = work.Task_PENDING, j.s.Clock(), o.Exit, o.Sealed
 	t.Pid, t.ReadyMs, t.Ports, t.TimedOut, t.Consumed = 0, 0, nil, o.TimedOut, o.Consumed
-	t.Gpus = nil
+	t.Gpus, t.Programs = nil, endedPrograms(t, o)
 	switch {
 	case o.What == work.Outcome_LOST:
 		j.tellOf(t, "lost", t.Reason)
