@@ -11,6 +11,7 @@ import (
 type attachOptions struct {
 	terminal terminalFlags
 	process  string
+	program  string
 }
 
 func debugAttach() *Command {
@@ -22,12 +23,14 @@ The job may be running or frozen, and is so again afterwards. The task's health 
 If the task is a shell script, the debugger attaches to the oldest program that the script is running.
 With plain tools: cat /dc/jobs/JOB/tasks/TASK/session`,
 		Example: "dcctl debug attach web 0\ndcctl debug attach web 0 -- gdb -batch -ex bt\n" +
-			"dcctl debug attach --process worker web 2 -- dlv\ndcctl debug attach web 0 -- strace -f -p {pid}",
+			"dcctl debug attach --process worker web 2 -- dlv\ndcctl debug attach web 0 -- strace -f -p {pid}\n" +
+			"dcctl debug attach --program proxy web 0",
 		Exits: ", otherwise the exit status of the debugger", keepDashes: true,
 		Flags: func(fs *flag.FlagSet) any {
 			o := &attachOptions{}
 			o.terminal.add(fs)
 			fs.StringVar(&o.process, "process", "", "the process to debug: its `name`, or its pid as in dcctl ps")
+			fs.StringVar(&o.program, "program", "", "choose among the processes of the task's program with this `name`")
 			return o
 		},
 		Run: func(ctx context.Context, env *Env, opts any, args []string) error {
@@ -42,7 +45,7 @@ With plain tools: cat /dc/jobs/JOB/tasks/TASK/session`,
 			if !terminal && env.inBackground() { // as under timeout(1) in a script
 				env.Stdin = strings.NewReader("")
 			}
-			start := &session.Start{Command: args[min(3, len(args)):], Debug: true, Process: o.process}
+			start := &session.Start{Command: args[min(3, len(args)):], Debug: true, Process: o.process, Program: o.program}
 			return env.runSession(ctx, args[0], args[1], start, terminal)
 		},
 	}

@@ -56,7 +56,12 @@ func singleJobCommands() []*Command {
 		},
 		{
 			Noun: "job", Verb: "ps", Args: "JOB", Short: "list a job's tasks, and show why any of them are waiting",
-			Long: "With plain tools: cat /dc/jobs/JOB/ps /dc/jobs/JOB/why", Example: "dcctl job ps count", Run: runJobPs,
+			Long:    "With plain tools: cat /dc/jobs/JOB/ps /dc/jobs/JOB/why, and grep ^program /dc/jobs/JOB/tasks/*/status",
+			Example: "dcctl job ps count\ndcctl job ps --programs web",
+			Flags: func(fs *flag.FlagSet) any {
+				return fs.Bool("programs", false, "list the programs of each task's before and sidecars instead")
+			},
+			Run: runJobPs,
 		},
 		jobTop(), jobLogs(), jobExec(),
 		jobVerb("stop", "", "stop a job's tasks with SIGTERM, and with SIGKILL after the grace period"),
@@ -127,12 +132,14 @@ func (e *Env) printJobName(dir string) {
 	}
 }
 
-func runJobPs(_ context.Context, env *Env, _ any, args []string) error {
+func runJobPs(_ context.Context, env *Env, programs any, args []string) error {
 	if len(args) != 1 {
 		return usagef("job ps needs one job")
 	}
 	dir, err := env.ownJobDir(args[0])
-	if err == nil {
+	if err == nil && *programs.(*bool) {
+		err = env.printPrograms(dir)
+	} else if err == nil {
 		err = env.printTable(dir + "/ps")
 	}
 	if err == nil {

@@ -21,6 +21,7 @@ import (
 type execOptions struct {
 	terminal      terminalFlags
 	process       processFlags
+	program       string
 	input, stream bool
 }
 
@@ -67,15 +68,17 @@ func jobExec() *Command {
 	return &Command{
 		Noun: "job", Verb: "exec", Args: "JOB TASK COMMAND [ARG ...]", Short: "run a command inside a running task",
 		Long: `The command runs as the task's user, with the task's files, environment and limits.
+With --program it gets the user, files and environment of that sidecar, or of that program of before while it runs.
 It gets a terminal with -t, and when dcctl is typed at a prompt without redirections. Enter, ~ and . then hang up.
 With plain tools: exec 3<>/dc/jobs/JOB/tasks/TASK/exec; echo COMMAND >&3; cat <&3`,
 		Example: "dcctl job exec web 0 ps ax\ndcctl job exec -t web 0 bash\ndcctl job exec -i web 0 sh < look.sh\n" +
-			"tar c site | dcctl job exec --stream web 0 tar x",
+			"tar c site | dcctl job exec --stream web 0 tar x\ndcctl job exec --program proxy web 0 nginx -s reload",
 		Exits: ", otherwise the exit status of the command",
 		Flags: func(fs *flag.FlagSet) any {
 			o := &execOptions{}
 			o.terminal.add(fs)
 			o.process.add(fs)
+			fs.StringVar(&o.program, "program", "", "run the command inside the task's program with this `name`")
 			fs.BoolVar(&o.terminal.always, "it", false, "the same as -t")
 			fs.BoolVar(&o.input, "i", false, "read all of standard input (at most 1 MiB) and pass it to the command")
 			fs.BoolVar(&o.stream, "stream", false, "pass standard input to the command as it arrives, without a limit")
@@ -103,21 +106,24 @@ func (o *execOptions) run(ctx context.Context, env *Env, args []string) error {
 		if !terminal && !o.stream && !o.input {
 			streams.Stdin = strings.NewReader("")
 		}
-		return streams.runSession(ctx, args[0], args[1], o.process.start(env, args[2:]), terminal)
+		start := o.process.start(env, args[2:])
+		start.Program = o.program
+		return streams.runSession(ctx, args[0], args[1], start, terminal)
 	}
 	if terminal || o.stream {
-		err := env.runSession(ctx, args[0], args[1], &session.Start{Command: args[2:]}, terminal)
+		err := env.runSession(ctx, args[0], args[1], &session.Start{Command: args[2:], Program: o.program}, terminal)
 		if o.terminal.always || o.stream || !errors.Is(err, errors.ErrUnsupported) { // else the task is one of 0.11
 			return err
 		}
 	}
-	return until(ctx, func() error { return runJobExec(env.withInterruptibleInput(ctx), o.input, args) })
+	return until(ctx, func() error { return o.runPlain(env.withInterruptibleInput(ctx), args) })
 }
 
-func runJobExec(env *Env, input bool, args []string) error {
-	request := &work.Exec{Command: args[2:]}
+// runPlain uses the task's file exec.
+func (o *execOptions) runPlain(env *Env, args []string) error {
+	request := &work.Exec{Command: args[2:], Program: o.program}
 	dir, err := env.ownJobDir(args[0])
-	if err == nil && input {
+	if err == nil && o.input {
 		if request.Stdin, err = io.ReadAll(io.LimitReader(env.Stdin, dc.MiB+1)); len(request.Stdin) > dc.MiB {
 			err = usagef("standard input exceeds 1 MiB; pass it through /dc/data")
 		}

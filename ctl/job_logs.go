@@ -8,21 +8,32 @@ import (
 	"time"
 )
 
+type logsOptions struct {
+	follow  bool
+	program string
+}
+
 func jobLogs() *Command {
 	return &Command{
 		Noun: "job", Verb: "logs", Args: "JOB [TASK]", Short: "print the output of a job's tasks",
 		Long: "Without TASK, prints the output of all tasks, with the task's number before each line. With TASK, " +
 			"prints that task's standard output and standard error unchanged, also with --json.\n" +
+			"The lines of a program in before or sidecars begin with its name. --program prints only those, without " +
+			"the name and on standard output.\n" +
 			"With plain tools: tail -f /dc/jobs/JOB/log, or /dc/jobs/JOB/tasks/TASK/stdout and stderr",
-		Example: "dcctl job logs -f web\ndcctl job logs count 0",
+		Example: "dcctl job logs -f web\ndcctl job logs count 0\ndcctl job logs --program proxy web",
 		Flags: func(fs *flag.FlagSet) any {
-			return fs.Bool("f", false, "follow the output until the job or task ends")
+			o := &logsOptions{}
+			fs.BoolVar(&o.follow, "f", false, "follow the output until the job or task ends")
+			fs.StringVar(&o.program, "program", "", "print only the output of the program with this `name`, or of command")
+			return o
 		},
 		Run: runJobLogs,
 	}
 }
 
-func runJobLogs(ctx context.Context, env *Env, follow any, args []string) error {
+func runJobLogs(ctx context.Context, env *Env, opts any, args []string) error {
+	o := opts.(*logsOptions)
 	if len(args) != 1 && len(args) != 2 {
 		return usagef("job logs needs a job, and optionally a task")
 	}
@@ -36,8 +47,13 @@ func runJobLogs(ctx context.Context, env *Env, follow any, args []string) error 
 	} else if env.JSON {
 		l.env = env.withStreams(nil, &jsonLines[logJSON]{to: env.Stdout, object: logObject})
 	}
+	if o.program != "" {
+		if err := l.selectProgram(dir, args[0], o.program); err != nil {
+			return err
+		}
+	}
 	defer l.close()
-	if !*follow.(*bool) {
+	if !o.follow {
 		return l.look()
 	}
 	return untilEnd(ctx, l.dir, l.look)
@@ -50,12 +66,23 @@ type logs struct {
 	names   []string
 	files   []*os.File
 	attempt int
+
+	// With --program:
+	programs *programNames
+	filter   *programLines
+	version  int // for which programs was last read
 }
 
 func (l *logs) look() error {
-	var now struct{ Attempt int }
+	var now struct{ Attempt, Version int }
 	if err := readStatus(l.dir+"/status", &now); err != nil {
 		return err
+	}
+	if l.programs != nil && now.Version != l.version { // an update may have added programs
+		if err := l.programs.refresh(); err != nil {
+			return err
+		}
+		l.version = now.Version
 	}
 	if attempt := max(1, now.Attempt); attempt != l.attempt {
 		_ = l.copy() // its node may be gone
@@ -83,7 +110,9 @@ func (l *logs) close() {
 	for _, f := range l.files {
 		f.Close()
 	}
-	l.files = nil
+	if l.files = nil; l.filter != nil {
+		_ = l.filter.flush() // only the end of a line is lost
+	}
 }
 
 // untilEnd calls look again and again, the last time after the job or task of a directory has ended.

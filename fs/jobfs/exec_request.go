@@ -23,11 +23,12 @@ func parseExec(request []byte) (e *work.Exec, framed bool, err error) {
 	r, err := strict.JSON[struct {
 		Command []string              `json:"command"`
 		Stdin   strict.OrNull[[]byte] `json:"stdin"`
+		Program string                `json:"program"`
 	}](text)
 	if err == nil && len(r.Command) == 0 {
 		err = dc.Errorf(dc.Invalid, "", "", `no "command"`)
 	}
-	return &work.Exec{Command: r.Command, Stdin: r.Stdin.Value}, true, dc.Wrap(err, "exec", "")
+	return &work.Exec{Command: r.Command, Stdin: r.Stdin.Value, Program: r.Program}, true, dc.Wrap(err, "exec", "")
 }
 
 // screenExec refuses only what stays JSON whatever follows. Any other text is a command for the shell.

@@ -29,6 +29,16 @@ func TestExecRequests(t *testing.T) {
 	}
 }
 
+func TestRequestsNameAProgram(t *testing.T) {
+	request := []byte(`{"command":["ls"],"program":"proxy"}`)
+	if e, _, err := parseExec(request); e.GetProgram() != "proxy" {
+		t.Errorf("exec: got %v, %v", e, err)
+	}
+	if s, err := parseSessionStart(request); s.GetProgram() != "proxy" {
+		t.Errorf("session: got %v, %v", s, err)
+	}
+}
+
 func FuzzExecRequest(f *testing.F) {
 	f.Add(`{"command":["cat"],"stdin":"AA=="}`)
 	f.Fuzz(func(t *testing.T, request string) {

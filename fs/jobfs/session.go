@@ -19,6 +19,7 @@ const maxSessionLineBytes = 128 * dc.KiB
 const sessionUsage = `# Open this file for reading and writing. Write a line that starts a command inside the task:
 #   {"command":["sh"]}, optionally with "terminal":{"rows":24,"columns":80} and "term":"xterm";
 #   with "debug":true and optionally "process":"PID or NAME", the command is a debugger.
+#   With "program":NAME, it runs inside that one of before or sidecars, or debugs a process of it.
 # Then write lines {"stdin":BASE64}, {"resize":{"rows":N,"columns":N}} and {"eof":true}.
 # Read {"started":true}, then {"stdout":BASE64}, {"stderr":BASE64}, {"note":TEXT}, {"accepted":true} for each
 # line of input, and finally {"exit":N}. Closing the file hangs up.

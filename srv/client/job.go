@@ -175,6 +175,9 @@ func (j *Jobs) Look(ctx context.Context, node dc.NodeID, l *work.Look) (sight *w
 
 // Exec runs a command beside a task, and blocks until it has ended. The end of ctx kills it.
 func (j *Jobs) Exec(ctx context.Context, node dc.NodeID, e *work.Exec, emit func(*work.ExecOutput) error) error {
+	if err := j.checkProgram(e.GetProgram()); err != nil {
+		return err
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	return j.c.OnNode(ctx, node, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {

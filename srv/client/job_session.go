@@ -22,6 +22,9 @@ func (j *Jobs) Session(
 			return err
 		}
 	}
+	if err := j.checkProgram(start.GetProgram()); err != nil {
+		return err
+	}
 	var sending sync.WaitGroup
 	defer sending.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -51,4 +54,12 @@ func (j *Jobs) Session(
 			}
 		}
 	})
+}
+
+// checkProgram refuses to name a program to a node of 0.15, which would run the request in the task's command instead.
+func (j *Jobs) checkProgram(name string) error {
+	if name == "" {
+		return nil
+	}
+	return j.c.cfg.Formats.Check(dc.Format016)
 }
