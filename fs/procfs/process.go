@@ -94,7 +94,7 @@ func statusPairs(s *proc.Status) []synth.Pair {
 	if s.Task != nil {
 		job, task = s.Job, *s.Task
 	}
-	return []synth.Pair{
+	pairs := []synth.Pair{
 		{Key: "node", Value: s.Node},
 		{Key: "pid", Value: s.PID},
 		{Key: "ppid", Value: s.PPID},
@@ -116,6 +116,10 @@ func statusPairs(s *proc.Status) []synth.Pair {
 		{Key: "started", Value: s.Started},
 		{Key: "command", Value: s.Command},
 	}
+	if s.Program != "" {
+		pairs = append(pairs, synth.Pair{Key: "program", Value: s.Program})
+	}
+	return pairs
 }
 
 func usagePairs(s *proc.Status) []synth.Pair {

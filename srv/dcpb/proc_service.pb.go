@@ -43,6 +43,7 @@ type ProcProcess struct {
 	Started       int64                  `protobuf:"varint,15,opt,name=started,proto3" json:"started,omitempty"` // Unix seconds; 0: unknown
 	Name          string                 `protobuf:"bytes,16,opt,name=name,proto3" json:"name,omitempty"`
 	Command       string                 `protobuf:"bytes,17,opt,name=command,proto3" json:"command,omitempty"`
+	Program       string                 `protobuf:"bytes,18,opt,name=program,proto3" json:"program,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -192,6 +193,13 @@ func (x *ProcProcess) GetName() string {
 func (x *ProcProcess) GetCommand() string {
 	if x != nil {
 		return x.Command
+	}
+	return ""
+}
+
+func (x *ProcProcess) GetProgram() string {
+	if x != nil {
+		return x.Program
 	}
 	return ""
 }
@@ -866,7 +874,7 @@ var File_proc_service_proto protoreflect.FileDescriptor
 
 const file_proc_service_proto_rawDesc = "" +
 	"\n" +
-	"\x12proc_service.proto\x12\x05dc.v1\x1a\fheader.proto\"\x84\x03\n" +
+	"\x12proc_service.proto\x12\x05dc.v1\x1a\fheader.proto\"\x9e\x03\n" +
 	"\vProcProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x12\n" +
 	"\x04ppid\x18\x02 \x01(\x05R\x04ppid\x12\x0e\n" +
@@ -885,7 +893,8 @@ const file_proc_service_proto_rawDesc = "" +
 	"\athreads\x18\x0e \x01(\x05R\athreads\x12\x18\n" +
 	"\astarted\x18\x0f \x01(\x03R\astarted\x12\x12\n" +
 	"\x04name\x18\x10 \x01(\tR\x04name\x12\x18\n" +
-	"\acommand\x18\x11 \x01(\tR\acommandB\a\n" +
+	"\acommand\x18\x11 \x01(\tR\acommand\x12\x18\n" +
+	"\aprogram\x18\x12 \x01(\tR\aprogramB\a\n" +
 	"\x05_task\"+\n" +
 	"\aProcRef\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x0e\n" +

@@ -35,6 +35,8 @@ type Process struct {
 	Name     string    `json:"name"`
 	// Command is the arguments with spaces between them, or Name in brackets if there are none or they cannot be read.
 	Command string `json:"command"`
+	// Program is set for the processes of a program in the task's before or sidecars.
+	Program string `json:"program,omitempty"`
 }
 
 // A Ref names one process, and never a later one with the same pid.
@@ -60,12 +62,16 @@ func (p *Process) AppendLine(b []byte) []byte {
 		p.TaskText(), word(p.State), p.CPU, p.RSSBytes, started, p.Command)
 }
 
-// TaskText returns the number of p's task, or "-".
+// TaskText returns the number of p's task, or "-". For a process of a program it is NUMBER/PROGRAM.
 func (p *Process) TaskText() string {
 	if p.Task == nil {
 		return "-"
 	}
-	return strconv.FormatUint(uint64(*p.Task), 10)
+	number := strconv.FormatUint(uint64(*p.Task), 10)
+	if p.Program != "" {
+		return number + "/" + word(p.Program)
+	}
+	return number
 }
 
 func word(text string) string { return cmp.Or(strings.ReplaceAll(text, " ", `\x20`), "-") }

@@ -216,7 +216,11 @@ func addStat(s *proc.Status, st stat, booted time.Time) {
 }
 
 func setTask(p *proc.Process, t *Task) {
-	if t != nil {
-		p.Job, p.Task = t.Job, new(t.Number)
+	if t == nil {
+		return
+	}
+	p.Job, p.Task = t.Job, new(t.Number)
+	if t.Programs != nil {
+		p.Program = t.Programs.ProgramOf(p.PID)
 	}
 }

@@ -14,7 +14,7 @@ func encodeProcess(p *proc.Process) *dcpb.ProcProcess {
 	w := &dcpb.ProcProcess{
 		Pid: int32(p.PID), Ppid: int32(p.PPID), Id: p.ID, Uid: p.UID, Gid: p.GID, User: p.User, Job: p.Job,
 		Task: p.Task, State: p.State, Cpu: p.CPU, CpuMs: p.CPUMs, AgeMs: p.AgeMs, RssBytes: p.RSSBytes,
-		Threads: int32(p.Threads), Name: p.Name, Command: p.Command,
+		Threads: int32(p.Threads), Name: p.Name, Command: p.Command, Program: p.Program,
 	}
 	if !p.Started.IsZero() {
 		w.Started = p.Started.Unix()
@@ -26,7 +26,7 @@ func decodeProcess(node string, w *dcpb.ProcProcess) proc.Process {
 	p := proc.Process{
 		Node: node, PID: int(w.Pid), PPID: int(w.Ppid), ID: w.Id, UID: w.Uid, GID: w.Gid, User: w.User, Job: w.Job,
 		Task: w.Task, State: w.State, CPU: w.Cpu, CPUMs: w.CpuMs, AgeMs: w.AgeMs, RSSBytes: w.RssBytes,
-		Threads: int(w.Threads), Name: w.Name, Command: w.Command,
+		Threads: int(w.Threads), Name: w.Name, Command: w.Command, Program: w.Program,
 	}
 	if w.Started != 0 {
 		p.Started = time.Unix(w.Started, 0).UTC()
