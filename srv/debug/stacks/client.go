@@ -52,7 +52,7 @@ func (b *builder) merge(report []byte) error {
 		return err
 	}
 	for _, g := range r.Groups {
-		b.add(g.Program, g.Stack, g.Tasks...)
+		b.add(g)
 	}
 	for _, p := range r.Problems {
 		b.problem(p.Reason, p.Tasks...)

@@ -29,6 +29,8 @@ type Group struct {
 	Tasks   []uint32 `json:"tasks"`
 	Program string   `json:"program"`
 	inspect.Stack
+	// Within is the program of the tasks' before or sidecars that has the process, or empty for their command.
+	Within string `json:"within,omitempty"`
 }
 
 // A Problem says why some or all stacks of some tasks are missing.
@@ -49,17 +51,17 @@ func newBuilder() *builder {
 	return &builder{groups: map[string]*Group{}, problems: map[string][]uint32{}}
 }
 
-func (b *builder) add(program string, s inspect.Stack, tasks ...uint32) {
-	key := program + s.Key()
+func (b *builder) add(more Group) {
+	key := more.Within + "\x00" + more.Program + more.Key()
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if g := b.groups[key]; g != nil {
-		g.Tasks, g.Count = append(g.Tasks, tasks...), g.Count+s.Count
+		g.Tasks, g.Count = append(g.Tasks, more.Tasks...), g.Count+more.Count
 	} else if b.bytes += len(key); b.bytes <= MaxReportBytes {
-		b.groups[key] = &Group{tasks, program, s}
+		b.groups[key] = &more
 	} else {
 		reason := fmt.Sprintf("stacks beyond %d MiB are left out", MaxReportBytes/dc.MiB)
-		b.problems[reason] = append(b.problems[reason], tasks...)
+		b.problems[reason] = append(b.problems[reason], more.Tasks...)
 	}
 }
 
@@ -77,7 +79,7 @@ func (b *builder) report() Report {
 	r := Report{[]Group{}, []Problem{}}
 	for _, key := range slices.Sorted(maps.Keys(b.groups)) {
 		g := b.groups[key]
-		r.Groups = append(r.Groups, Group{distinct(g.Tasks), g.Program, g.Stack})
+		r.Groups = append(r.Groups, Group{distinct(g.Tasks), g.Program, g.Stack, g.Within})
 	}
 	rank := map[string]int{inspect.Thread: 1}
 	slices.SortStableFunc(r.Groups, func(x, y Group) int {
@@ -120,6 +122,9 @@ func (r Report) Text() (text []byte) {
 func (g Group) heading() string {
 	noun := cmp.Or(map[string]string{inspect.Python: "Python thread", inspect.Java: "Java thread"}[g.Kind], g.Kind)
 	heading := fmt.Sprintf("%s: %d %s of %s", tasksText(g.Tasks), g.Count, plural(noun, g.Count), g.Program)
+	if g.Within != "" {
+		heading += " in " + g.Within
+	}
 	if g.State != "" {
 		heading += " [" + g.State + "]"
 	}

@@ -80,7 +80,7 @@ func collect(ctx context.Context, tasks []*driver.Process) Report {
 	add := func(p inspect.Process) {
 		index, program := taskOf[p.PID].Task().Attempt.Task, path.Base(cmp.Or(p.Program, "unknown"))
 		for _, s := range p.Stacks {
-			b.add(program, s, index)
+			b.add(Group{Tasks: []uint32{index}, Program: program, Stack: s})
 		}
 		for _, reason := range p.Problems {
 			b.problem(program+": "+reason, index)
