@@ -126,6 +126,10 @@ func (fakeJobs) Tasks(_ context.Context, id uint64, from uint32, limit int) ([]*
 		{Index: 1, State: work.Task_RUNNING, Node: 1, Attempt: 2, StartedMs: started, Reason: hostile},
 		{Index: 2},
 	}
+	tasks[1].Programs = []*work.Program{
+		{Name: "migrate", State: work.Program_SUCCEEDED},
+		{Name: hostile, Sidecar: true, State: work.Program_RESTARTING, Restarts: 3, Reason: hostile},
+	}
 	return tasks[min(from, 3):], map[uint64]string{1: "n1"}, nil
 }
 

@@ -239,6 +239,7 @@ func TestVersionsAreCompared(t *testing.T) {
 
 func TestAJobShowsOnlyWhatItsFilesWould(t *testing.T) {
 	s := &storedJob{specs: []string{"old-password", "new-password"}, task: &work.Task{Attempt: 1, Reason: "recorded"}}
+	s.task.Programs = []*work.Program{{Name: "proxy"}}
 	s.add(1000, "exited 1 1 exit 1: crashed")
 	for _, c := range []struct {
 		uid                  uint32
@@ -254,6 +255,7 @@ func TestAJobShowsOnlyWhatItsFilesWould(t *testing.T) {
 		{bob, "events", "attempts?task=1", "crashed"},
 		{bob, "tasks/0/status", "attempts?task=0", "recorded"},
 		{bob, "ps", "job?", "recorded"},
+		{bob, "tasks/0/status", "job?", "proxy"},
 		{bob, "why", "job?", "onerror"},
 		{web.Nobody, "status", "job?", "phase"},
 	} {

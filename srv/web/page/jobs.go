@@ -93,7 +93,8 @@ type taskRow struct {
 	StartedMs int64  `json:"started"`
 	TookMs    int64  `json:"took"` // so far, if it runs
 
-	GPUs []uint32 `json:"gpus,omitempty"`
+	GPUs     []uint32             `json:"gpus,omitempty"`
+	Programs []work.ProgramStatus `json:"programs,omitempty"`
 }
 
 type jobDetail struct {
@@ -151,6 +152,9 @@ func (p *page) job(ctx context.Context, q url.Values) (jobDetail, error) {
 		row := taskRow{
 			Index: t.Index, State: work.Word(t.State), Node: nodes[t.Node], Attempt: t.Attempt, Reason: t.Reason,
 			StartedMs: t.StartedMs, GPUs: t.Gpus, Version: t.Version,
+		}
+		if len(t.Programs) > 0 && p.mayRead(ctx, jobFile(j, "tasks/"+decimal(t.Index)+"/status")) {
+			row.Programs = t.ProgramStatuses()
 		}
 		if t.EndedMs != 0 && t.Exit >= 0 {
 			row.Exit = &t.Exit

@@ -48,7 +48,8 @@ export function heading(title, ...links) {
 
 const tones = new Map(Object.entries({
   good: ['up', 'running', 'held'],
-  warn: ['draining', 'pending', 'placed', 'waiting', 'stopping', 'paused', 'warning', 'unknown', 'halted'],
+  warn: ['draining', 'pending', 'placed', 'waiting', 'stopping', 'paused', 'warning', 'unknown', 'halted',
+    'restarting'],
   bad: ['down', 'failed', 'critical', 'restart-loop', 'not-ready', 'runs-failing', 'lost'],
   done: ['succeeded'],
 }).flatMap(([tone, words]) => words.map(word => [word, tone])));

@@ -50,6 +50,21 @@ export function jobsView(params) {
   ];
 }
 
+/** The programs in before and sidecars of some tasks, or nothing if they have none. */
+function programTable(tasks) {
+  const programs = tasks.flatMap(t => t.programs?.map(p => ({ ...p, task: t.index })) ?? []);
+  return programs.length > 0 && table('Programs', [
+    ['Task', p => String(p.task), 'number'],
+    ['Program', p => p.name, 'label'],
+    ['Kind', p => p.kind],
+    ['State', p => badge(p.state)],
+    ['Ready', p => p.kind === 'sidecar' && (p.ready ? 'yes' : 'no')],
+    ['Restarts', p => p.kind === 'sidecar' && String(p.restarts), 'number'],
+    ['PID', p => p.pid > 0 && String(p.pid), 'number'],
+    ['Reason', p => p.reason, 'text'],
+  ], programs);
+}
+
 export function jobView(params) {
   const job = params.name ?? '';
   const render = ({ job: j, why, tasks, next, mayControl, tasksHidden }) => [
@@ -79,6 +94,7 @@ export function jobView(params) {
       ['Reason', t => t.reason, 'text'],
       ['Trace', t => t.started > 0 && link('Trace', 'trace', { job, task: t.index })],
     ], tasks) : empty(tasksHidden ? 'The policy hides the tasks.' : 'No task has been placed on a node.'),
+    programTable(tasks),
     pager('', 'job', params, next),
   ];
   return [

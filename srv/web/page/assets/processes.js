@@ -20,6 +20,7 @@ export function processPanel(params, { title, rows = Infinity } = {}) {
         [sortable('PID', 'pid'), p => String(p.pid), 'number'],
         [sortable('User', 'user'), p => p.user],
         [sortable('Job', 'job'), p => jobLink(p.job, p.task), 'label'],
+        ...shown.some(p => p.program) ? [['Program', p => p.program]] : [],
         [sortable('State', 'state'), p => p.state],
         [sortable('Mean CPU', 'cpu'), p => p.cpu.toFixed(1) + '%', 'number'],
         [sortable('Memory', 'rss'), p => bytes(p.rss), 'number'],
