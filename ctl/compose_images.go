@@ -17,15 +17,18 @@ func (p *composeProject) usedImages() (images []string, _ error) {
 		if err != nil {
 			return nil, err
 		}
-		images = append(images, j.parsed.Image)
+		parts := j.parsed.Parts()
 		for _, v := range versions {
 			text, err := os.ReadFile(j.dir + "/versions/" + v.Name())
 			if err != nil {
 				return nil, err
 			}
 			if spec, err := jobspec.Parse(text); err == nil {
-				images = append(images, spec.Image)
+				parts = append(parts, spec.Parts()...)
 			}
+		}
+		for _, part := range parts {
+			images = append(images, part.Image)
 		}
 	}
 	return images, nil

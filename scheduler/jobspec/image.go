@@ -25,6 +25,15 @@ func SplitImage(name string, exists func(string) bool) (file, reference string) 
 	return name, ""
 }
 
+// Parts returns s and then the own keys of each of its programs. Each may have an image.
+func (s *Spec) Parts() []*Spec {
+	parts := []*Spec{s}
+	for _, p := range s.Programs {
+		parts = append(parts, p.Own)
+	}
+	return parts
+}
+
 // ImagePaths lists the paths below /dc that the image's file may have: the whole name first, then what [SplitImage]
 // would try. It is nil unless the image is a path.
 func (s *Spec) ImagePaths() (paths []string) {
@@ -50,20 +59,24 @@ func (s *Spec) ImagePathsFor(uid uint32) []string {
 	return s.ImagePaths()
 }
 
-// ReachFor is what a node needs of /dc to run a task of that owner: the mounts, and the image for reading. It is empty
-// for a spec without mounts, which may reach everything.
-func (s *Spec) ReachFor(uid uint32) map[string]bool { return s.reach(s.ImagePathsFor(uid)) }
+// ReachFor is what a node needs of /dc to run a task of that owner: the mounts, and for reading the images of the task
+// and its programs. It is empty for a spec without mounts, which may reach everything.
+func (s *Spec) ReachFor(uid uint32) map[string]bool {
+	return s.reach(func(part *Spec) []string { return part.ImagePathsFor(uid) })
+}
 
 // Reach is [Spec.ReachFor] without any store of images.
-func (s *Spec) Reach() map[string]bool { return s.reach(s.ImagePaths()) }
+func (s *Spec) Reach() map[string]bool { return s.reach((*Spec).ImagePaths) }
 
-func (s *Spec) reach(imagePaths []string) map[string]bool {
-	if len(s.Mounts) == 0 || s.Image == "" {
+func (s *Spec) reach(imagePaths func(part *Spec) []string) map[string]bool {
+	if len(s.Mounts) == 0 || s.Image == "" && !s.programsHaveImages() {
 		return s.Mounts
 	}
 	reach := map[string]bool{}
-	for _, path := range imagePaths {
-		reach[path] = false
+	for _, part := range s.Parts() {
+		for _, path := range imagePaths(part) {
+			reach[path] = false
+		}
 	}
 	maps.Copy(reach, s.Mounts)
 	return reach

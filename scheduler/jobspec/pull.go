@@ -34,7 +34,8 @@ func (s *Spec) ImageRef() (imagestore.Ref, bool) {
 }
 
 func (p *parser) checkPullSecret() error {
-	if _, ok := p.spec.ImageRef(); !ok && p.spec.PullSecret != "" {
+	hasRef := func(part *Spec) bool { _, ok := part.ImageRef(); return ok }
+	if p.spec.PullSecret != "" && !slices.ContainsFunc(p.spec.Parts(), hasRef) {
 		return refuse(p.seen["pull-secret"], "pull-secret needs an image from a registry")
 	}
 	return nil
@@ -57,7 +58,8 @@ func (s *Spec) Puller(uid uint32, architectures []string, mirror string) *Spec {
 	p.Time, p.Limit[work.Memory] = dc.MaxPullTime+s.Grace, pullLimitMiB
 	member := []Constraint{{"role", "!=", "worker"}}
 	avoidsWorkers := func(c Constraint) bool { return c.Label == "role" && !c.Matches("worker") }
-	if len(s.Mounts) > 0 || s.User != "" || slices.ContainsFunc(s.Constraints, avoidsWorkers) {
+	namesUser := slices.ContainsFunc(s.Parts(), func(part *Spec) bool { return part.User != "" })
+	if len(s.Mounts) > 0 || namesUser || slices.ContainsFunc(s.Constraints, avoidsWorkers) {
 		p.Constraints = member
 	} else {
 		p.Constraints, p.Prefer = slices.Clone(s.Constraints), member

@@ -20,6 +20,9 @@ func TestReferencesAndSurge(t *testing.T) {
 		"type: system, update: {surge: 1}":         "only for the type service",
 
 		service + "volumes: {/v: '/dc/data/v:exclusive'}": "exclusive or local volume /v",
+
+		"pull-secret: login, before: [{name: b, image: redis}]":      "",
+		"pull-secret: login, before: [{name: b, image: /dc/data/i}]": "needs an image from a registry",
 	} {
 		_, err := Read([]byte("{command: [date], "+keys+"}"), nil)
 		if (err == nil) != (want == "") || !strings.Contains(fmt.Sprint(err), want) {
@@ -44,6 +47,7 @@ func TestAWorkerPullsOnlyForAJobThatCouldChangeTheStoreThere(t *testing.T) {
 		"constraints: [node == n1, zone != dmz]": "[node == n1 zone != dmz]",
 
 		"constraints: [role != worker]": members, "mounts: {/dc/kv: ro}": members, "user: app": members,
+		"before: [{name: b, command: [date], user: app}]": members,
 	} {
 		s, err := Parse([]byte("{image: redis, pull-secret: login, " + keys + "}"))
 		if err != nil {

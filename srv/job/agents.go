@@ -126,7 +126,7 @@ func assign(r replica.Replica, rules *policy.Rules, n *scheduler.Node, orders *w
 			as.Sbatch, as.ByRoot = a.Version.Record.Sbatch, a.Version.Record.ByRoot
 			as.Breakpoints, as.LowPorts, as.Ids = j.Breakpoints, a.Version.Record.AnyLocal, j.Ids
 			as.Image, as.Peers = a.Version.Record.Image, latestPeers(a.Version)
-			as.Unreserved = a.Version.Record.Unreserved
+			as.ProgramImages, as.Unreserved = a.Version.Record.ProgramImages, a.Version.Record.Unreserved
 			if withVersions {
 				as.Version, as.Delegation = a.Version.Record.Number, a.Version.Record.Delegation
 			}

@@ -103,8 +103,11 @@ func (s *Attempts) checkWidening(p dc.Principal, t *driver.Task) error {
 	if err := checkMounts(p, t.Spec); err != nil {
 		return dc.Errorf(dc.Denied, "", "", "the task has more than its caller: %w", err)
 	}
-	if v.Narrowed && t.Spec.Image != "" {
-		paths := t.Spec.ImagePathsFor(t.Owner.GetUid())
+	for _, part := range t.Spec.Parts() {
+		if !v.Narrowed || part.Image == "" {
+			continue
+		}
+		paths := part.ImagePathsFor(t.Owner.GetUid())
 		if err := s.Auth.Authorize(p, dc.VerbRead, paths[min(1, len(paths)-1)]); err != nil {
 			return err
 		}

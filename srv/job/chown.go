@@ -119,12 +119,17 @@ func (s *Service) resubmit(
 		return nil, err
 	}
 	sub := &submission{JobsSubmit: c, term: t, who: by.Principal, spec: spec}
-	spec.Image = cmp.Or(was.Image, spec.Image) // the new owner's store needs the same digest, whatever the tag is now
-	if ref, pulled := spec.ImageRef(); pulled && by.UID != j.Owner.GetUid() {
-		v.Image, v.Pull = "", nil
-		return sub, s.pinImage(dc.WithPrincipal(ctx, here(by.Principal)), sub, by, ref)
+	if by.UID == j.Owner.GetUid() {
+		return sub, nil
 	}
-	return sub, nil
+	// The new owner's store needs the same digests, whatever the tags are now.
+	spec.Image = cmp.Or(was.Image, spec.Image)
+	for i, pinned := range was.ProgramImages {
+		own := spec.Programs[i].Own
+		own.Image = cmp.Or(pinned, own.Image)
+	}
+	v.Image, v.ProgramImages, v.Pull = "", nil, nil
+	return sub, s.pinImages(dc.WithPrincipal(ctx, here(by.Principal)), sub, by)
 }
 
 // leaveImageClone gives a job of Compose its image's own path in place of a clone, which only its owner may read.

@@ -259,6 +259,7 @@ type process struct {
 	started, done chan struct{}
 	sick          atomic.Bool // it fails checks; the reverse with the variable STARTS_SICK
 	memory        atomic.Int64
+	says          atomic.Pointer[string] // replaces $SAYS
 	progress      driver.Progress
 
 	// Under c.mu.
@@ -331,6 +332,9 @@ func (p *process) Exec(_ context.Context, _ *work.Exec, _ func(*work.ExecOutput)
 
 func (p *process) Output(stream int, off int64, limit int) ([]byte, int64, int64, error) {
 	text := []string{p.task.Spec.Env["SAYS"], ""}[stream]
+	if says := p.says.Load(); says != nil && stream == 0 {
+		text = *says
+	}
 	return []byte(text[off:min(len(text), int(off)+limit)]), 0, int64(len(text)), nil
 }
 

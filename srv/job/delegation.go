@@ -159,11 +159,13 @@ func (c *Config) checkSpec(ctx context.Context, by submitter, name string, spec 
 		return dc.Errorf(dc.Denied, "", "", "sbatch.own-services: a login with --only, or a job that does not reach "+
 			"its owner's private services itself, cannot pass that on")
 	}
-	// A name with a tag is judged by the files that it may stand for.
-	images := spec.ImagePathsFor(by.UID)
-	for _, image := range images[min(1, max(0, len(images)-1)):] {
-		if err := c.Auth.AuthorizeBelow(by.Principal, dc.VerbRead, image); err != nil {
-			return dc.Errorf(dc.KindOf(err), "", "", "image: %w", err)
+	for i, part := range spec.Parts() {
+		// A name with a tag is judged by the files that it may stand for.
+		images := part.ImagePathsFor(by.UID)
+		for _, image := range images[min(1, max(0, len(images)-1)):] {
+			if err := c.Auth.AuthorizeBelow(by.Principal, dc.VerbRead, image); err != nil {
+				return dc.Errorf(dc.KindOf(err), "", "", "%s: %w", imageKey(spec, i), err)
+			}
 		}
 	}
 	return c.checkNamedSecrets(ctx, by, spec.NamedSecrets())

@@ -11,6 +11,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 
 	oci "github.com/opencontainers/image-spec/specs-go/v1"
 
@@ -27,39 +28,122 @@ import (
 
 const maxMirrorBytes = 1024
 
-// pinImage gives a submission the digest that its reference has in the owner's store, or else the job that pulls it.
-func (s *Service) pinImage(ctx context.Context, sub *submission, by submitter, ref imagestore.Ref) error {
-	if err := s.makeStore(ctx, sub.Owner); err != nil {
+// imageKey names the key image of an item of [jobspec.Spec.Parts] in a message.
+func imageKey(spec *jobspec.Spec, part int) string {
+	if part == 0 {
+		return "image"
+	}
+	return spec.Programs[part-1].String() + ": image"
+}
+
+// imageError says which image of a spec an error is about.
+func imageError(spec *jobspec.Spec, part int, err error) error {
+	return dc.Errorf(dc.KindOf(err), "", "", "%s %s: %w", imageKey(spec, part), spec.Parts()[part].Image, err)
+}
+
+// findImages checks the images of a spec that are paths.
+func (s *Service) findImages(ctx context.Context, spec *jobspec.Spec, shut error) error {
+	for i, part := range spec.Parts() {
+		if _, pulled := part.ImageRef(); pulled || part.Image == "" {
+			continue
+		}
+		if err := s.findImage(ctx, part.Image, shut); err != nil {
+			return imageError(spec, i, err)
+		}
+	}
+	return nil
+}
+
+// findImage checks that the file of an image is there. shut is the answer of the gate: release 0.11 knows no tags.
+func (s *Service) findImage(ctx context.Context, name string, shut error) error {
+	find := func(name string) error {
+		_, err := s.cfg.Holders(ctx, name)
 		return err
 	}
-	store := imagestore.Dir(sub.Owner.Uid)
-	text, err := s.readFile(ctx, store+"/"+oci.ImageIndexFile, dc.MaxImageIndexBytes)
+	exists := func(name string) bool { return dc.KindOf(find(name)) != dc.NotFound }
+	file, reference := jobspec.SplitImage(strings.TrimPrefix(name, jobspec.DataPath), exists)
+	if reference != "" && shut != nil {
+		return shut
+	}
+	return find(file)
+}
+
+// pinImages gives a submission the digest that each of its references has in the owner's store, or else a job that
+// pulls it. A reference that is named twice is looked up or pulled once, so it has one digest.
+func (s *Service) pinImages(ctx context.Context, sub *submission, by submitter) error {
+	v := sub.Version
+	readIndex := sync.OnceValues(func() (*oci.Index, error) { return s.readIndex(ctx, sub.Owner) })
+	pulls, last := map[imagestore.Ref]*work.Pull{}, &v.Pull
+	for i, part := range sub.spec.Parts() {
+		ref, pulled := part.ImageRef()
+		if !pulled {
+			continue
+		}
+		index, err := readIndex()
+		if err != nil {
+			return imageError(sub.spec, i, err)
+		}
+		image := &v.Image
+		if i > 0 {
+			if v.ProgramImages == nil {
+				v.ProgramImages = make([]string, len(sub.spec.Programs))
+			}
+			image = &v.ProgramImages[i-1]
+		}
+		if pinned, found := ref.Pin(index); found {
+			*image = pinned.String()
+			continue
+		}
+		pull := pulls[ref]
+		if pull == nil {
+			if pull, err = s.newPull(ctx, sub, by, ref); err != nil {
+				return imageError(sub.spec, i, err)
+			}
+			pull.OnlyPrograms = i > 0
+			pulls[ref], *last = pull, pull
+			last = &pull.Next
+		}
+		if i > 0 {
+			pull.Programs = append(pull.Programs, uint32(i-1))
+		}
+	}
+	return nil
+}
+
+// readIndex returns the list of a user's images. It makes the store if there is none.
+func (s *Service) readIndex(ctx context.Context, o *work.Owner) (*oci.Index, error) {
+	if err := s.makeStore(ctx, o); err != nil {
+		return nil, err
+	}
+	text, err := s.readFile(ctx, imagestore.Dir(o.Uid)+"/"+oci.ImageIndexFile, dc.MaxImageIndexBytes)
 	var index oci.Index
 	if err == nil && text != nil {
 		err = json.Unmarshal(text, &index)
 	}
 	if err != nil {
-		return fmt.Errorf("read the list of your images: %w", err)
+		return nil, fmt.Errorf("read the list of your images: %w", err)
 	}
-	if pinned, found := ref.Pin(&index); found {
-		sub.Version.Image = pinned.String()
-		return nil
-	}
-	if err := s.cfg.Auth.AuthorizeBelow(by.Principal, dc.VerbWrite, "data/"+store); err != nil {
-		return fmt.Errorf("it has not been pulled: %w", err)
+	return &index, nil
+}
+
+// newPull describes the job that pulls an image of a submission, if the submitter may do that.
+func (s *Service) newPull(ctx context.Context, sub *submission, by submitter, ref imagestore.Ref) (*work.Pull, error) {
+	if err := s.cfg.Auth.AuthorizeBelow(by.Principal, dc.VerbWrite, "data/"+imagestore.Dir(sub.Owner.Uid)); err != nil {
+		return nil, fmt.Errorf("it has not been pulled: %w", err)
 	}
 	if name := sub.spec.PullSecret; name != "" {
 		if err := s.cfg.checkNamedSecrets(ctx, by, []string{name}); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	mirror, err := s.readFile(dc.WithPrincipal(ctx, dc.System(0)), imagestore.MirrorFile, maxMirrorBytes)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	spec := sub.spec.Puller(sub.Owner.Uid, sub.term.architectures(), strings.TrimSpace(string(mirror)))
-	sub.Version.Pull = &work.Pull{Image: ref.String(), Spec: spec.YAML(), Shape: spec.Shape()}
-	return nil
+	wanting := *sub.spec
+	wanting.Image = ref.String()
+	spec := wanting.Puller(sub.Owner.Uid, sub.term.architectures(), strings.TrimSpace(string(mirror)))
+	return &work.Pull{Image: ref.String(), Spec: spec.YAML(), Shape: spec.Shape()}, nil
 }
 
 // makeStore acts as the daemon, since only root can write to the directory of the stores.
@@ -160,7 +244,7 @@ func (s *Service) Images(ctx context.Context, r *dcpb.JobsImagesRequest) (*dcpb.
 			if s.cfg.mayRead(p, j) {
 				name = j.Name
 			}
-			for _, image := range append(slices.Compact(job.Images(rd, j)), stepImages(rd, j)...) {
+			for _, image := range append(job.Images(rd, j), stepImages(rd, j)...) {
 				reply.Uses = append(reply.Uses, &dcpb.JobsImages_Use{Job: name, Image: image})
 			}
 		}

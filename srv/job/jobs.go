@@ -83,11 +83,8 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 	if p.AtSSHGateway() { // a right that was withdrawn after the login was checked then ends the job
 		delegation.Withdrawal = r.SshWithdrawal
 	}
-	ref, pulled := spec.ImageRef()
-	if spec.Image != "" && !pulled {
-		if err := s.findImage(dc.WithPrincipal(ctx, here(p)), spec.Image, shut); err != nil {
-			return nil, dc.Errorf(dc.KindOf(err), op, spec.Name, "image %s: %w", spec.Image, err)
-		}
+	if err := s.findImages(dc.WithPrincipal(ctx, here(p)), spec, shut); err != nil {
+		return nil, dc.Wrap(err, op, spec.Name)
 	}
 	if s.cfg.Registry != nil && spec.Kind.Endless() {
 		if err := s.cfg.Registry.Taken(name, p.UID); err != nil {
@@ -124,10 +121,8 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 		return nil, err
 	}
 	sub := &submission{JobsSubmit: c, term: t, who: p, spec: spec, warnings: accepted.Warnings}
-	if pulled {
-		if err := s.pinImage(dc.WithPrincipal(ctx, here(p)), sub, by, ref); err != nil {
-			return nil, dc.Errorf(dc.KindOf(err), op, spec.Name, "image %s: %w", spec.Image, err)
-		}
+	if err := s.pinImages(dc.WithPrincipal(ctx, here(p)), sub, by); err != nil {
+		return nil, dc.Wrap(err, op, spec.Name)
 	}
 	if p.AtSSHGateway() { // a user with too many jobs must be able to log in and stop some
 		return sub, nil
@@ -147,20 +142,6 @@ func (t *term) admitName(ctx context.Context, p dc.Principal, c *command.JobsSub
 		}
 		return nil
 	})
-}
-
-// findImage checks that the file of an image is there. shut is the answer of the gate: release 0.11 knows no tags.
-func (s *Service) findImage(ctx context.Context, name string, shut error) error {
-	find := func(name string) error {
-		_, err := s.cfg.Holders(ctx, name)
-		return err
-	}
-	exists := func(name string) bool { return dc.KindOf(find(name)) != dc.NotFound }
-	file, reference := jobspec.SplitImage(strings.TrimPrefix(name, jobspec.DataPath), exists)
-	if reference != "" && shut != nil {
-		return shut
-	}
-	return find(file)
 }
 
 // here is p as this node speaks for it.
@@ -247,7 +228,7 @@ func (s *Service) Plan(ctx context.Context, r *dcpb.JobsSubmitRequest) (*dcpb.Jo
 	defer t.mu.Unlock()
 	t.noteRemovedLocked()
 	lines = append(lines, scheduler.Rehearse(t.broker.Cell, sub.Owner, sub.Version, t.replica.Clock())...)
-	if pull := sub.Version.Pull; pull != nil {
+	for pull := sub.Version.Pull; pull != nil; pull = pull.Next {
 		lines = append(lines, "this would first pull "+pull.Image)
 	}
 	if !runsAlready {

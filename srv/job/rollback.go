@@ -68,9 +68,9 @@ func versionBefore(rd storage.Reader, j *work.Job) (uint32, error) {
 		return 0, dc.Errorf(dc.Invalid, "job.control", j.Name, "%s", why)
 	}
 	shape := func(version uint32) *work.Shape { return job.Shape(rd, &work.Job{Id: j.Id, Version: version}) }
-	digest, image := shape(j.Version).Digest, job.Spec(rd, j.Id, j.Version).Image
+	digest, latest := shape(j.Version).Digest, job.Spec(rd, j.Id, j.Version)
 	alike := func(version uint32) bool {
-		return bytes.Equal(shape(version).Digest, digest) && job.Spec(rd, j.Id, version).Image == image
+		return bytes.Equal(shape(version).Digest, digest) && job.SameImages(job.Spec(rd, j.Id, version), latest)
 	}
 	earlier := slices.DeleteFunc(job.Versions(rd, j.Id), func(version uint32) bool { return version == j.Version })
 	slices.Reverse(earlier)

@@ -2154,10 +2154,14 @@ func (x *Sbatch) GetStderr() string {
 
 // A Pull is the job that fetches an image from its registry.
 type Pull struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Image         string                 `protobuf:"bytes,1,opt,name=image,proto3" json:"image,omitempty"`
-	Spec          []byte                 `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	Shape         *Shape                 `protobuf:"bytes,3,opt,name=shape,proto3" json:"shape,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Image string                 `protobuf:"bytes,1,opt,name=image,proto3" json:"image,omitempty"`
+	Spec  []byte                 `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	Shape *Shape                 `protobuf:"bytes,3,opt,name=shape,proto3" json:"shape,omitempty"`
+	// These are set behind the gate of 0.16.
+	Programs      []uint32 `protobuf:"varint,4,rep,packed,name=programs,proto3" json:"programs,omitempty"`                      // the indexes in Version.program_images that get the digest
+	OnlyPrograms  bool     `protobuf:"varint,5,opt,name=only_programs,json=onlyPrograms,proto3" json:"only_programs,omitempty"` // Version.image does not get it
+	Next          *Pull    `protobuf:"bytes,6,opt,name=next,proto3" json:"next,omitempty"`                                      // of another image of the version; it starts when this one has succeeded
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2209,6 +2213,27 @@ func (x *Pull) GetSpec() []byte {
 func (x *Pull) GetShape() *Shape {
 	if x != nil {
 		return x.Shape
+	}
+	return nil
+}
+
+func (x *Pull) GetPrograms() []uint32 {
+	if x != nil {
+		return x.Programs
+	}
+	return nil
+}
+
+func (x *Pull) GetOnlyPrograms() bool {
+	if x != nil {
+		return x.OnlyPrograms
+	}
+	return false
+}
+
+func (x *Pull) GetNext() *Pull {
+	if x != nil {
+		return x.Next
 	}
 	return nil
 }
@@ -2291,7 +2316,7 @@ type Version struct {
 	// If the spec's image is a reference, one of these is set, behind the gate of 0.13.
 	Image         string   `protobuf:"bytes,20,opt,name=image,proto3" json:"image,omitempty"`                                      // the reference in full, with the digest that all tasks run
 	ProgramImages []string `protobuf:"bytes,22,rep,name=program_images,json=programImages,proto3" json:"program_images,omitempty"` // like image, for each of jobspec.Spec.Programs; "" for one without a reference
-	Pull          *Pull    `protobuf:"bytes,21,opt,name=pull,proto3" json:"pull,omitempty"`                                        // until that is known
+	Pull          *Pull    `protobuf:"bytes,21,opt,name=pull,proto3" json:"pull,omitempty"`                                        // until all of those are known
 	Unreserved    bool     `protobuf:"varint,60,opt,name=unreserved,proto3" json:"unreserved,omitempty"`                           // its tasks take none of a node's capacity; behind the gate of 0.15
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6025,11 +6050,14 @@ const file_work_proto_rawDesc = "" +
 	"\aworkdir\x18\x16 \x01(\tR\aworkdir\x12\x14\n" +
 	"\x05stdin\x18\x17 \x01(\tR\x05stdin\x12\x16\n" +
 	"\x06stdout\x18\x18 \x01(\tR\x06stdout\x12\x16\n" +
-	"\x06stderr\x18\x19 \x01(\tR\x06stderr\"Y\n" +
+	"\x06stderr\x18\x19 \x01(\tR\x06stderr\"\xc0\x01\n" +
 	"\x04Pull\x12\x14\n" +
 	"\x05image\x18\x01 \x01(\tR\x05image\x12\x12\n" +
 	"\x04spec\x18\x02 \x01(\fR\x04spec\x12'\n" +
-	"\x05shape\x18\x03 \x01(\v2\x11.dc.work.v1.ShapeR\x05shape\"V\n" +
+	"\x05shape\x18\x03 \x01(\v2\x11.dc.work.v1.ShapeR\x05shape\x12\x1a\n" +
+	"\bprograms\x18\x04 \x03(\rR\bprograms\x12#\n" +
+	"\ronly_programs\x18\x05 \x01(\bR\fonlyPrograms\x12$\n" +
+	"\x04next\x18\x06 \x01(\v2\x10.dc.work.v1.PullR\x04next\"V\n" +
 	"\x06Stages\x12\x16\n" +
 	"\x06splits\x18\x01 \x01(\rR\x06splits\x12\x1a\n" +
 	"\breducers\x18\x02 \x01(\rR\breducers\x12\x18\n" +
@@ -6588,62 +6616,63 @@ var file_work_proto_depIdxs = []int32{
 	5,  // 18: dc.work.v1.Shape.restart:type_name -> dc.work.v1.Shape.Restart
 	23, // 19: dc.work.v1.Shape.sbatch:type_name -> dc.work.v1.Sbatch
 	22, // 20: dc.work.v1.Pull.shape:type_name -> dc.work.v1.Shape
-	65, // 21: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
-	58, // 22: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
-	24, // 23: dc.work.v1.Version.pull:type_name -> dc.work.v1.Pull
-	6,  // 24: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
-	7,  // 25: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
-	29, // 26: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
-	28, // 27: dc.work.v1.Task.consumed:type_name -> dc.work.v1.Consumed
-	63, // 28: dc.work.v1.Task.programs:type_name -> dc.work.v1.Program
-	30, // 29: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
-	30, // 30: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
-	27, // 31: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
-	66, // 32: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
-	33, // 33: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
-	35, // 34: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
-	37, // 35: dc.work.v1.Settings.backup_alerts:type_name -> dc.work.v1.BackupAlerts
-	8,  // 36: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
-	18, // 37: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
-	60, // 38: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
-	40, // 39: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
-	41, // 40: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
-	42, // 41: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
-	7,  // 42: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
-	9,  // 43: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
-	10, // 44: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
-	29, // 45: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
-	65, // 46: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
-	28, // 47: dc.work.v1.Outcome.consumed:type_name -> dc.work.v1.Consumed
-	63, // 48: dc.work.v1.Outcome.programs:type_name -> dc.work.v1.Program
-	46, // 49: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
-	62, // 50: dc.work.v1.Orders.removed:type_name -> dc.work.v1.LocalVolume
-	19, // 51: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
-	20, // 52: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
-	48, // 53: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
-	58, // 54: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
-	60, // 55: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
-	47, // 56: dc.work.v1.Assignment.peers:type_name -> dc.work.v1.Peers
-	67, // 57: dc.work.v1.Peers.hosts:type_name -> dc.work.v1.Peers.HostsEntry
-	32, // 58: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
-	51, // 59: dc.work.v1.Load.gpus:type_name -> dc.work.v1.HeldGPU
-	52, // 60: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
-	11, // 61: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
-	30, // 62: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
-	68, // 63: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
-	55, // 64: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
-	52, // 65: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
-	19, // 66: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
-	58, // 67: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
-	69, // 68: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
-	61, // 69: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
-	12, // 70: dc.work.v1.LocalVolume.state:type_name -> dc.work.v1.LocalVolume.State
-	13, // 71: dc.work.v1.Program.state:type_name -> dc.work.v1.Program.State
-	72, // [72:72] is the sub-list for method output_type
-	72, // [72:72] is the sub-list for method input_type
-	72, // [72:72] is the sub-list for extension type_name
-	72, // [72:72] is the sub-list for extension extendee
-	0,  // [0:72] is the sub-list for field type_name
+	24, // 21: dc.work.v1.Pull.next:type_name -> dc.work.v1.Pull
+	65, // 22: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
+	58, // 23: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
+	24, // 24: dc.work.v1.Version.pull:type_name -> dc.work.v1.Pull
+	6,  // 25: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
+	7,  // 26: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
+	29, // 27: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
+	28, // 28: dc.work.v1.Task.consumed:type_name -> dc.work.v1.Consumed
+	63, // 29: dc.work.v1.Task.programs:type_name -> dc.work.v1.Program
+	30, // 30: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
+	30, // 31: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
+	27, // 32: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
+	66, // 33: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
+	33, // 34: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
+	35, // 35: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
+	37, // 36: dc.work.v1.Settings.backup_alerts:type_name -> dc.work.v1.BackupAlerts
+	8,  // 37: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
+	18, // 38: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
+	60, // 39: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
+	40, // 40: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
+	41, // 41: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
+	42, // 42: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
+	7,  // 43: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
+	9,  // 44: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
+	10, // 45: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
+	29, // 46: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
+	65, // 47: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
+	28, // 48: dc.work.v1.Outcome.consumed:type_name -> dc.work.v1.Consumed
+	63, // 49: dc.work.v1.Outcome.programs:type_name -> dc.work.v1.Program
+	46, // 50: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
+	62, // 51: dc.work.v1.Orders.removed:type_name -> dc.work.v1.LocalVolume
+	19, // 52: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
+	20, // 53: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
+	48, // 54: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
+	58, // 55: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
+	60, // 56: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
+	47, // 57: dc.work.v1.Assignment.peers:type_name -> dc.work.v1.Peers
+	67, // 58: dc.work.v1.Peers.hosts:type_name -> dc.work.v1.Peers.HostsEntry
+	32, // 59: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
+	51, // 60: dc.work.v1.Load.gpus:type_name -> dc.work.v1.HeldGPU
+	52, // 61: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
+	11, // 62: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
+	30, // 63: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
+	68, // 64: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
+	55, // 65: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
+	52, // 66: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
+	19, // 67: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
+	58, // 68: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
+	69, // 69: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
+	61, // 70: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
+	12, // 71: dc.work.v1.LocalVolume.state:type_name -> dc.work.v1.LocalVolume.State
+	13, // 72: dc.work.v1.Program.state:type_name -> dc.work.v1.Program.State
+	73, // [73:73] is the sub-list for method output_type
+	73, // [73:73] is the sub-list for method input_type
+	73, // [73:73] is the sub-list for extension type_name
+	73, // [73:73] is the sub-list for extension extendee
+	0,  // [0:73] is the sub-list for field type_name
 }
 
 func init() { file_work_proto_init() }

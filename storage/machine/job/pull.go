@@ -19,7 +19,7 @@ import (
 )
 
 // This file pins the images of jobs (docs/design/images.md). A version whose image is missing has a Pull, and a job
-// without a name of its own runs that.
+// without a name of its own runs that. The pulls of several images run one after the other.
 
 var digestLine = regexp.MustCompile(`^sha(256|384|512):[0-9a-f]+\n$`)
 
@@ -90,16 +90,36 @@ func (p *openJob) endPull() {
 	}
 	j.tell("pulled", image)
 	if update != nil {
-		update.Version.Image, update.Version.Pull = image, nil
-		if err := s.submit(update); err != nil {
+		pinPulled(update.Version, image)
+		if err := s.submit(update); err != nil { // which defers it again if it lacks another image
 			j.failPull(true, err.Error())
 		}
 		return
 	}
 	v := Spec(s, j.Id, j.Version)
-	v.Image, v.Pull, j.UpdatedMs = image, nil, s.Clock()
+	pinPulled(v, image)
+	j.UpdatedMs = s.Clock()
 	s.Set(key(rowVersion, j.Id, uint64(j.Version)), codec.Encode(v))
 	s.change.Versions = append(s.change.Versions, v)
+	if v.Pull != nil {
+		j.beginPull(j.Owner, v)
+	}
+}
+
+// pinPulled gives the result of a version's first pull to all that wait for it, and makes the next pull the first.
+func pinPulled(v *work.Version, image string) {
+	if !v.Pull.GetOnlyPrograms() {
+		v.Image = image
+	}
+	for _, i := range v.Pull.GetPrograms() {
+		v.ProgramImages[i] = image
+	}
+	v.Pull = v.Pull.GetNext()
+}
+
+// SameImages tells whether two versions have pinned the same references, also for their programs.
+func SameImages(a, b *work.Version) bool {
+	return a.Image == b.Image && slices.Equal(a.ProgramImages, b.ProgramImages)
 }
 
 // pulled returns the pinned reference, from what the task has printed, or why there is none.
@@ -151,19 +171,29 @@ func Owned(r storage.Reader, uid uint32, from uint64) iter.Seq2[*work.Job, bool]
 	}
 }
 
-// Images returns the references that the kept versions of a job have pinned, and the one that it is pulling. A job that
-// has been removed has none, although its rows stay for a moment.
+// Images returns the references that the kept versions of a job and its waiting update have pinned, and the one that it
+// is pulling, each once. A job that has been removed has none, although its rows stay for a moment.
 func Images(r storage.Reader, j *work.Job) (images []string) {
 	if _, removed := r.Get(key(rowEnded, 0, j.Id)); removed {
 		return nil
 	}
-	for _, number := range Versions(r, j.Id) {
-		if image := Spec(r, j.Id, number).GetImage(); image != "" {
+	add := func(image string) {
+		if image != "" && !slices.Contains(images, image) {
 			images = append(images, image)
 		}
 	}
-	if j.Pulling != "" {
-		images = append(images, j.Pulling)
+	addPinned := func(v *work.Version) {
+		add(v.GetImage())
+		for _, image := range v.GetProgramImages() {
+			add(image)
+		}
 	}
+	for _, number := range Versions(r, j.Id) {
+		addPinned(Spec(r, j.Id, number))
+	}
+	if j.Pull != 0 {
+		addPinned(Newest(r, j.Id))
+	}
+	add(j.Pulling)
 	return images
 }

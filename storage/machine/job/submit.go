@@ -139,7 +139,7 @@ func (s *step) submit(c *command.JobsSubmit) error {
 		return nil
 	}
 	alike := bytes.Equal(c.Shape.Digest, j.shape(j.Version).Digest) && !lacked &&
-		(c.Version.Image == "" || c.Version.Image == Spec(s, j.Id, j.Version).Image)
+		(c.Version.Image == "" && c.Version.ProgramImages == nil || SameImages(c.Version, Spec(s, j.Id, j.Version)))
 	// Counts of finished tasks cannot be taken apart: with fewer tasks than have begun, all run anew.
 	if alike && (j.Kind != work.Job_BATCH || c.Shape.Count >= min(j.Top, j.Count)) {
 		c.Shape.Effective = j.Effective

@@ -23,7 +23,7 @@ func (s *step) submitRun(c *command.JobsSubmit, before *work.Job) *openJob {
 		return s.create(c, before.GetLastRun()+1)
 	}
 	latest, version := Spec(s, before.Id, before.Version), before.Version
-	if !bytes.Equal(latest.Spec, c.Version.Spec) || latest.Image != c.Version.Image {
+	if !bytes.Equal(latest.Spec, c.Version.Spec) || !SameImages(latest, c.Version) {
 		version++
 	}
 	return s.createWithVersions(c, before, version)
