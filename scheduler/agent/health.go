@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"time"
 
-	"missingos/scheduler/driver/shim"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
@@ -20,14 +19,14 @@ const firstCheck = 50 * time.Millisecond
 // dockerStartInterval is health.start-interval with docker: true, unless the spec or the image has one.
 const dockerStartInterval = 5 * time.Second
 
-// checkReady reports when the task passes, and when it has failed often enough.
-func (t *task) checkReady(ctx context.Context, c *jobspec.Check) {
+// checkReady reports when the task passes, and when it has failed often enough. program is "" for the command.
+func (t *task) checkReady(ctx context.Context, program string, c *jobspec.Check, report func(bool, string)) {
 	if c.StartInterval == 0 && t.process.Task().Spec.Docker.Enabled {
 		c = new(*c)
 		c.StartInterval = min(c.Interval, dockerStartInterval)
 	}
 	ready, spared, excused := false, time.Now().Add(c.Grace), 0
-	t.check(ctx, c, func(failures int, err error) {
+	t.check(ctx, program, c, func(failures int, err error) {
 		if err == nil {
 			spared, excused = time.Time{}, 0
 		} else if time.Now().Before(spared) {
@@ -36,19 +35,19 @@ func (t *task) checkReady(ctx context.Context, c *jobspec.Check) {
 		switch {
 		case err == nil && !ready:
 			ready = true
-			t.tellRunning(true, t.process.Note())
+			report(true, "")
 		case failures-excused == c.Failures:
 			ready = false
-			t.tellRunning(false, fmt.Sprintf("not ready: %.300v", err))
+			report(false, fmt.Sprintf("not ready: %.300v", err))
 		}
 	})
 }
 
-// checkAlive ends a task that has failed often enough.
-func (t *task) checkAlive(ctx context.Context, c *jobspec.Check) {
+// checkAlive ends a task or a sidecar that has failed often enough.
+func (t *task) checkAlive(ctx context.Context, program string, c *jobspec.Check, end func(reason string)) {
 	last := time.Now()
 	spared := last.Add(c.Grace)
-	t.check(ctx, c, func(failures int, err error) {
+	t.check(ctx, program, c, func(failures int, err error) {
 		if !spared.IsZero() && t.suspendedSince(last) {
 			spared = spared.Add(time.Since(last))
 		}
@@ -57,15 +56,13 @@ func (t *task) checkAlive(ctx context.Context, c *jobspec.Check) {
 		case err == nil:
 			spared = time.Time{}
 		case failures >= c.Failures && time.Now().After(spared):
-			reason := fmt.Sprintf("its liveness check failed %d times: %.300v", failures, err)
-			t.withdraw(ctx, reason)
-			t.process.Order(shim.Order{Fail: reason})
+			end(fmt.Sprintf("its liveness check failed %d times: %.300v", failures, err))
 		}
 	})
 }
 
 // check tells every result, with the failures in a row. What a paused task does not answer does not count.
-func (t *task) check(ctx context.Context, c *jobspec.Check, tell func(failures int, err error)) {
+func (t *task) check(ctx context.Context, program string, c *jobspec.Check, tell func(failures int, err error)) {
 	unfit := func() bool { o := t.orders(); return o.as == nil || o.as.Paused || ctx.Err() != nil }
 	failures := 0
 	backoff := retry.Backoff{First: firstCheck, Max: c.Interval}
@@ -82,7 +79,7 @@ func (t *task) check(ctx context.Context, c *jobspec.Check, tell func(failures i
 		if unfit() || t.suspendedSince(began) {
 			continue
 		}
-		err := t.probe(ctx, c)
+		err := t.probe(ctx, program, c)
 		if unfit() || err != nil && t.suspendedSince(began) {
 			continue
 		}
@@ -104,11 +101,11 @@ type dialer interface {
 	Dial(ctx context.Context, port int) (net.Conn, error)
 }
 
-func (t *task) probe(ctx context.Context, c *jobspec.Check) error {
+func (t *task) probe(ctx context.Context, program string, c *jobspec.Check) error {
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
 	if len(c.Command) > 0 {
-		return t.process.Exec(ctx, &work.Exec{Command: c.Command}, func(out *work.ExecOutput) error {
+		return t.process.Exec(ctx, &work.Exec{Command: c.Command, Program: program}, func(out *work.ExecOutput) error {
 			if out.GetExit() != 0 {
 				return fmt.Errorf("exit status %d", out.GetExit())
 			}
@@ -116,7 +113,7 @@ func (t *task) probe(ctx context.Context, c *jobspec.Check) error {
 		})
 	}
 	job := t.process.Task()
-	host, port := t.agent.node.Load().Host, job.ListenPort(job.Spec.Port(cmp.Or(c.TCP, c.Port)))
+	host, port := t.agent.node.Load().Host, job.ListenPort(job.Spec.Port(cmp.Or(c.TCP, c.GRPC, c.Port)))
 	dial := new(net.Dialer).DialContext
 	if inside, ok := t.process.(dialer); ok && job.Spec.Private {
 		host = privateAddress
@@ -130,12 +127,15 @@ func (t *task) probe(ctx context.Context, c *jobspec.Check) error {
 		}
 		return conn.Close()
 	}
+	// The transport uses no proxy, keeps no connection, and follows no redirect.
+	direct := &http.Transport{DialContext: dial, DisableKeepAlives: true, MaxResponseHeaderBytes: 64 << 10}
+	if c.GRPC != "" {
+		return probeGRPC(ctx, direct, address)
+	}
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+c.HTTP, nil)
 	if err != nil {
 		return err
 	}
-	// The transport uses no proxy, keeps no connection, and follows no redirect.
-	direct := &http.Transport{DialContext: dial, DisableKeepAlives: true, MaxResponseHeaderBytes: 64 << 10}
 	answer, err := direct.RoundTrip(request)
 	if err != nil {
 		return err

@@ -20,24 +20,26 @@ func (t *task) tellRunning(ready bool, reason string) {
 	t.tellRunningLocked()
 }
 
-// tellAgain repeats the last report after an OOM kill. If there was none, the task's readiness is not known yet, and
-// the first one will follow.
+// tellAgain repeats the last report after an OOM kill, or a change among the programs.
 func (t *task) tellAgain() {
 	t.telling.Lock()
 	defer t.telling.Unlock()
-	if t.told != nil {
-		t.tellRunningLocked()
-	}
+	t.tellRunningLocked()
 }
 
+// tellRunningLocked does nothing while the task's readiness is not known. A report follows when it is.
 func (t *task) tellRunningLocked() {
-	p, reason := t.process, t.told.reason
+	state := t.withProgramsLocked(t.told)
+	if state == nil {
+		return
+	}
+	p, reason := t.process, state.reason
 	if watcher, ok := p.(oomWatcher); ok {
 		reason = driver.JoinNotes(reason, watcher.OOMNote())
 	}
 	t.tell(&work.Outcome{
-		What: work.Outcome_RUNNING, Ready: t.told.ready, Pid: uint32(p.PID()), Reason: reason,
-		Ports: slices.Concat(p.Task().Ports, t.imagePorts), Gpus: p.Task().GPUs,
+		What: work.Outcome_RUNNING, Ready: state.ready, Pid: uint32(p.PID()), Reason: reason,
+		Ports: slices.Concat(p.Task().Ports, t.imagePorts), Gpus: p.Task().GPUs, Programs: t.reportProgramsLocked(),
 	})
 }
 

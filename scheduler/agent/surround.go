@@ -32,6 +32,7 @@ func (t *task) surround(as *work.Assignment) (*driver.Task, error) {
 	a, id := t.agent, t.attempt
 	job := &driver.Task{Attempt: id, Job: as.Name, Fence: t.fence, Owner: as.Owner, Text: as.Spec, Spec: spec, Env: map[string]string{}}
 	job.Sbatch, job.ByRoot, job.Pinned = as.Sbatch, as.ByRoot, as.Image
+	job.PinnedPrograms = as.ProgramImages
 	job.Format013 = a.cfg.Formats.Check(dc.Format013) == nil
 	for name, value := range map[string]any{
 		"JOB": as.Name, "TASK": id.Task, "INDEX": spec.Index(id.Task), "COUNT": as.Count, "NODE": a.node.Load().Name, "ADDRESS": a.node.Load().Host,

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -50,6 +51,8 @@ type task struct {
 	told    *running   // the last of them; nil if this daemon has made none
 	// imagePorts are those of Task.ImagePorts that it listens on.
 	imagePorts []uint32
+	programs   *shim.ProgramStates // as of the last followPrograms
+	sidecars   []*sidecarRun       // by the index of the program; nil for one that does not run
 
 	saving   sync.Mutex
 	progress driver.Progress
@@ -214,12 +217,15 @@ func (t *task) watch(ctx context.Context, s *steering) *work.Outcome {
 	copier.Go(func() { t.copyOutput(ctx) })
 	alive, stop := context.WithCancel(ctx)
 	oom := t.outOfMemory()
+	var programs <-chan struct{}
 	for started := p.Started(); ctx.Err() == nil && !chans.Closed(p.Done()); {
 		select {
 		case <-started:
-			started = nil
-			t.begun(alive, &checks, s.adopted)
+			started, programs = nil, t.programsChanged()
 			s.begun = true
+			s.followStart(alive, &checks, s.adopted)
+		case <-programs:
+			s.followStart(alive, &checks, false)
 		case <-oom:
 			oom = nil
 			t.tellAgain()
@@ -250,6 +256,7 @@ func (t *task) watch(ctx context.Context, s *steering) *work.Outcome {
 	t.agent.flushFiles(ctx, t.attempt) // first, since a loss changes the exit
 	end := outcome(p.Exit(), sealed)
 	t.addSplits(end)
+	end.Programs = t.endedPrograms()
 	if job := p.Task(); job != nil {
 		end.Reason = driver.JoinNotes(end.Reason, job.ImageNote)
 	}
@@ -276,7 +283,29 @@ func outcome(exit shim.Exit, sealed *work.Sealed) *work.Outcome {
 	return o
 }
 
-// begun reports the start, and begins what goes on while the task runs.
+// followStart is called when the task has started, and after each change among its programs.
+func (s *steering) followStart(ctx context.Context, checks *sync.WaitGroup, adopted bool) {
+	if s.runner() == nil {
+		s.commandBegun = true
+		s.task.begun(ctx, checks, adopted)
+		return
+	}
+	s.followPrograms(ctx, checks, adopted)
+	switch {
+	case s.process.PID() == 0:
+		s.tellRunning(false, "")
+	case !s.commandBegun:
+		s.commandBegun = true
+		s.task.begun(ctx, checks, adopted)
+		if adopted { // a sidecar may have ended meanwhile
+			s.tellAgain()
+		}
+	default:
+		s.tellAgain()
+	}
+}
+
+// begun reports the start of the command, and begins what goes on while the task runs.
 func (t *task) begun(ctx context.Context, checks *sync.WaitGroup, adopted bool) {
 	spec := t.process.Task().Spec
 	health := spec.HealthWith(t.process.Task().ImageHealth)
@@ -290,10 +319,19 @@ func (t *task) begun(ctx context.Context, checks *sync.WaitGroup, adopted bool) 
 	t.urgent = spec.Kind.Endless() && len(spec.ServicePorts())+len(t.process.Task().ImagePorts) > 0 || spec.Preemptible
 	t.mu.Unlock()
 	if health.Wanted() {
-		checks.Go(func() { t.checkReady(ctx, health) })
+		checks.Go(func() {
+			t.checkReady(ctx, "", health, func(ready bool, reason string) {
+				t.tellRunning(ready, cmp.Or(reason, t.process.Note()))
+			})
+		})
 	}
 	if spec.Live.Wanted() {
-		checks.Go(func() { t.checkAlive(ctx, &spec.Live) })
+		checks.Go(func() {
+			t.checkAlive(ctx, "", &spec.Live, func(reason string) {
+				t.withdraw(ctx, reason)
+				t.process.Order(shim.Order{Fail: reason})
+			})
+		})
 	}
 	if spec.Kind.Endless() && !spec.Preemptible {
 		checks.Go(func() { t.measure(ctx, spec.Need) })
@@ -307,7 +345,7 @@ type peerSetter interface{ SetPeers(*work.Peers) }
 type steering struct {
 	*task
 	adopted, begun, stopped, killed bool
-	retired                         bool
+	retired, commandBegun           bool
 	deadline                        time.Duration
 	frozen, known                   bool             // one that was taken over may be either
 	overdue                         <-chan time.Time // when the shim should have killed it
@@ -350,7 +388,7 @@ func (s *steering) steer() {
 		p.Order(shim.Order{Deadline: o.deadline})
 	}
 	for _, sig := range o.as.Signals {
-		if s.begun && sig.Serial > max(s.fence, s.progress.Signal) && (sig.Task == nil || *sig.Task == s.attempt.Task) {
+		if s.commandBegun && sig.Serial > max(s.fence, s.progress.Signal) && (sig.Task == nil || *sig.Task == s.attempt.Task) {
 			s.advance(func(p *driver.Progress) { p.Signal = sig.Serial })
 			p.Order(shim.Order{Signal: int(sig.Number)})
 		}

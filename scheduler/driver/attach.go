@@ -49,12 +49,19 @@ func (c *conversation) debug(ctx context.Context, start *session.Start) error {
 	if p.driver.debuggers.Add(1) > maxDebuggers {
 		return p.sessionError(dc.Busy, "its node has reached the limit of %d debuggers", maxDebuggers)
 	}
-	command, stops, err := debuggerCommand(start.Command, p.Runtime != nil)
+	all := p.debuggees()
+	if start.Program != "" || start.Process == "" {
+		program, err := p.chooseProgram(start.Program)
+		if err != nil {
+			return err
+		}
+		all = slices.DeleteFunc(all, func(d debuggee) bool { return p.ProgramOf(d.pid) != program })
+	}
+	target, err := chooseDebuggee(all, start.Process)
 	if err != nil {
 		return p.sessionError(dc.Invalid, "%v", err)
 	}
-	all := p.debuggees()
-	target, err := chooseDebuggee(all, start.Process)
+	command, stops, err := debuggerCommand(start.Command, p.briefOf(p.ProgramOf(target.pid)).Image != "")
 	if err != nil {
 		return p.sessionError(dc.Invalid, "%v", err)
 	}
@@ -167,7 +174,7 @@ func (c *conversation) runBeside(ctx context.Context, pid int, command []string)
 		defer unix.Close(fd)
 		cgroups = append(cgroups, fd)
 	}
-	if p.Sandbox {
+	if c.program = p.ProgramOf(pid); p.Sandbox {
 		pid = p.pidInSandbox(pid)
 	}
 	for _, arg := range command {

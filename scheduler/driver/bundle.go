@@ -3,6 +3,7 @@ package driver
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -16,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/scheduler/driver/image"
+	"missingos/scheduler/driver/internal/unpacked"
 	"missingos/scheduler/driver/shim"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc/pathname"
@@ -43,36 +45,11 @@ func (p *Process) bundle(ctx context.Context) error {
 	if err := p.takeRange(); err != nil {
 		return err
 	}
-	data := d.cfg.Data(ctx, t.Owner)
-	name, err := t.imagePath(data)
+	img, data, err := p.openImage(ctx, &p.images, p.RootID)
 	if err != nil {
-		return fmt.Errorf("image %s: %w", t.Spec.Image, err)
-	}
-	img, err := d.images.GetHeld(ctx, &p.images, data, name, t.Owner.Uid, p.RootID)
-	if err == nil {
-		err = p.becomeUser(img)
-	}
-	if err == nil && t.Spec.Docker.Enabled {
-		err = p.prepareDocker(ctx, img)
-	}
-	if err != nil {
-		return fmt.Errorf("image %s: %w", t.Spec.Image, err)
-	}
-	p.addDeviceGroups()
-	p.addNote(img.Note)
-	if number, ok := jobspec.ParseSignal(img.Config.StopSignal); ok {
-		p.StopSignal = cmp.Or(p.StopSignal, number)
-	} else if img.Config.StopSignal != "" && p.StopSignal == 0 {
-		p.addNote(fmt.Sprintf("the image's StopSignal %.40q is no signal, so it gets TERM", img.Config.StopSignal))
-	}
-	p.describe(img)
-	if len(p.Command) == 0 {
-		return fmt.Errorf("image %s names no command, and the spec does not either", t.Spec.Image)
-	}
-	p.Runtime = d.runtime
-	if p.Image, err = filepath.Rel(p.dir, img.Root); err != nil {
 		return err
 	}
+	p.Runtime = d.runtime
 	if err := os.Mkdir(p.path(shim.BundleDir), 0o755); err != nil {
 		return err
 	}
@@ -88,6 +65,51 @@ func (p *Process) bundle(ctx context.Context) error {
 		p.noteImageVolumes(img, config.Mounts)
 	}
 	return p.writeBundle(config)
+}
+
+// openImage unpacks the image with root's files given to rootID, and takes the user and the command from it. It also
+// returns /dc/data.
+func (p *Process) openImage(ctx context.Context, holder *unpacked.Holder, rootID uint32) (*image.Image, fs.FS, error) {
+	d, t := p.driver, p.Task()
+	if d.cfg.Data == nil {
+		return nil, nil, errors.New("this node cannot run images")
+	}
+	data := d.cfg.Data(ctx, t.Owner)
+	var img *image.Image
+	name, err := t.imagePath(data)
+	if err == nil {
+		img, err = d.images.GetHeld(ctx, holder, data, name, t.Owner.Uid, rootID)
+	}
+	if err == nil {
+		err = p.becomeUser(img)
+	}
+	if err == nil && t.Spec.Docker.Enabled {
+		err = p.prepareDocker(ctx, img)
+	}
+	if err != nil {
+		return nil, nil, fmt.Errorf("image %s: %w", t.Spec.Image, err)
+	}
+	p.addDeviceGroups()
+	p.addNote(img.Note)
+	if number, ok := jobspec.ParseSignal(img.Config.StopSignal); ok {
+		p.StopSignal = cmp.Or(p.StopSignal, number)
+	} else if img.Config.StopSignal != "" && p.StopSignal == 0 {
+		p.addNote(fmt.Sprintf("the image's StopSignal %.40q is no signal, so it gets TERM", img.Config.StopSignal))
+	}
+	p.describe(img)
+	if len(p.Command) == 0 {
+		return nil, nil, fmt.Errorf("image %s names no command, and the spec does not either", t.Spec.Image)
+	}
+	p.Image, err = filepath.Rel(p.dir, img.Root)
+	return img, data, err
+}
+
+// bundleDir is relative to the task's directory.
+func (p *Process) bundleDir() string {
+	if p.program != "" {
+		return shim.ProgramBundle(p.program)
+	}
+	return shim.BundleDir
 }
 
 // runtimeConfig describes the container with all its mounts.

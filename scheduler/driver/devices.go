@@ -142,7 +142,7 @@ func (p *Process) addDeviceEnv(env map[string]string) {
 // writeBundle adds the hooks of the task's devices to a container. They are root of its user namespace, and read the
 // configuration to find its root.
 func (p *Process) writeBundle(config *specs.Spec) error {
-	file := p.path(shim.BundleDir + "/config.json")
+	file := p.path(p.bundleDir() + "/config.json")
 	if p.Devices == nil || len(p.Devices.Hooks.CreateContainer) == 0 {
 		return writeJSON(file, config)
 	}

@@ -21,6 +21,7 @@ import (
 	"missingos/scheduler/driver/internal/mounter"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 )
 
 // The disk of a contained task is a sparse ext4 image on a loop device (docs/design/containment.md#disk). Its mounts
@@ -97,7 +98,7 @@ func (d *Driver) openWorkDir(task string) (int, error) {
 		return unix.Open(filepath.Join(d.dir(task), shim.WorkDir), flags, 0)
 	}
 	if p := d.process(task); p != nil {
-		if p.PID() == 0 { // its sandbox is being built
+		if !chans.Closed(p.started) { // its sandbox is being built
 			return 0, fs.ErrNotExist
 		}
 		pid := p.ShimPID()
@@ -177,7 +178,8 @@ func trimDisk(image string) error {
 		return err
 	}
 	defer root.Close()
-	err = errors.Join(root.RemoveAll(shim.TempDir), root.RemoveAll(shim.VarDir), root.RemoveAll(shim.BundleDir))
+	err = errors.Join(root.RemoveAll(shim.TempDir), root.RemoveAll(shim.VarDir), root.RemoveAll(shim.BundleDir),
+		root.RemoveAll(shim.ScratchDir))
 	top, failed := root.Open(".")
 	if failed != nil {
 		return failed

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"os"
 	"slices"
@@ -54,6 +55,9 @@ func (p *Process) prepareDocker(ctx context.Context, img *image.Image) error {
 	p.Docker = &shim.Docker{
 		Hostname: t.Hostname(), Domainname: want.Domainname, Sysctls: want.Sysctls,
 		ReadOnly: want.ReadOnly, FixedHome: specHasHome || imageHasHome,
+	}
+	for _, name := range slices.Sorted(maps.Keys(want.SecretEnv)) {
+		p.Docker.SecretEnv = append(p.Docker.SecretEnv, name+"="+p.secretFile(want.SecretEnv[name]))
 	}
 	for _, h := range want.ExtraHosts {
 		if h.Address == jobspec.HostGateway {
@@ -118,6 +122,7 @@ func (p *Process) likeDocker(config *specs.Spec) {
 	} else if want.Init {
 		process.Args = shim.InitCommand(p.driver.cfg.Shim[1:], process.Args)
 	}
+	process.Args = tools.SecretsCommand(p.Docker.SecretEnv, process.Args)
 	held := []string{"NET_BIND_SERVICE"}
 	if p.HasRange() { // capabilities and set-id programs then give power over nothing but the ids of the range
 		held, process.NoNewPrivileges = jobspec.DockerCapabilities, want.NoNewPrivileges

@@ -3,6 +3,7 @@ package driver
 import (
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path"
 	"slices"
@@ -21,7 +22,8 @@ import (
 // without volumes, and data is /dc/data.
 func (p *Process) dockerMounts(plain []specs.Mount, imageRoot string, data fs.FS) ([]specs.Mount, error) {
 	s := p.Task().Spec
-	names := slices.Clone(s.Tmpfs)
+	secretPaths := slices.Sorted(maps.Keys(s.Docker.SecretPaths))
+	names := slices.Concat(s.Tmpfs, secretPaths)
 	for _, v := range p.Volumes {
 		names = append(names, v.Target)
 	}
@@ -33,9 +35,16 @@ func (p *Process) dockerMounts(plain []specs.Mount, imageRoot string, data fs.FS
 	for _, dir := range s.Tmpfs {
 		asked = append(asked, p.dockerTmpfs(imageRoot, targets[dir], s.Docker.TmpfsOptions[dir]))
 	}
-	for _, want := range s.Volumes {
-		i := slices.IndexFunc(p.Volumes, func(v shim.Volume) bool { return v.Target == want.Target })
-		v := &p.Volumes[i]
+	for _, name := range secretPaths {
+		m := p.bind("bind", shim.SecretsPath)
+		m.Source, m.Destination = p.secretFile(s.Docker.SecretPaths[name]), targets[name]
+		asked = append(asked, m)
+	}
+	for i := range p.Volumes {
+		v, want := &p.Volumes[i], jobspec.Volume{NoCopy: true} // scratch, and the volumes of a program
+		if at := slices.IndexFunc(s.Volumes, func(want jobspec.Volume) bool { return want.Target == v.Target }); at >= 0 {
+			want = s.Volumes[at]
+		}
 		if slices.ContainsFunc(asked, func(m specs.Mount) bool { return m.Destination == targets[v.Target] }) {
 			return nil, fmt.Errorf("volume %s: symbolic links put two mounts at %s", v.Target, targets[v.Target])
 		}
@@ -47,6 +56,10 @@ func (p *Process) dockerMounts(plain []specs.Mount, imageRoot string, data fs.FS
 		asked = append(asked, p.volumeMount(i, targets[v.Target]))
 	}
 	return withTmpfs(p.providedMounts(plain), asked), nil
+}
+
+func (p *Process) secretFile(name string) string {
+	return shim.SecretsPath + "/" + p.Task().Spec.SecretFile(name)
 }
 
 // resolveNested follows the image's symbolic links in the targets of mounts. The part of a target that lies in another

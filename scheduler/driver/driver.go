@@ -114,6 +114,7 @@ type Driver struct {
 	shimMountsVolumes atomic.Bool
 	shimGivesDevices  atomic.Bool
 	shimMakesTrials   atomic.Bool
+	shimRunsPrograms  atomic.Bool
 	mapsRanges        atomic.Bool // the kernel and the shim can
 	ranges            idRanges
 	disks             volumeDisks

@@ -33,12 +33,16 @@ func (p *Process) Exec(ctx context.Context, e *work.Exec, emit func(*work.ExecOu
 	if !p.touch() {
 		return dc.Errorf(dc.Invalid, "exec", p.name, "the task has ended")
 	}
+	program, err := p.chooseProgram(e.Program)
+	if err != nil {
+		return err
+	}
 	conn, err := p.dial()
 	if err != nil {
 		return dc.Errorf(dc.Invalid, "exec", p.name, "the task is not running: %v", err)
 	}
 	defer conn.Close()
-	pipes, err := p.sendWithPipes(conn, shim.Order{Exec: p.expand(e.Command)})
+	pipes, err := p.sendWithPipes(conn, shim.Order{Exec: p.expand(program, e.Command), Program: program})
 	hangUp := func() {
 		for _, f := range append(pipes[:], conn.File) {
 			f.Close()
@@ -85,7 +89,7 @@ func (p *Process) sendWithPipes(conn *shim.Conn, order shim.Order, more ...int) 
 			ends[0], ends[1] = ends[1], ends[0]
 		}
 		defer unix.Close(ends[1])
-		p.GivePipe(ends[1])
+		p.briefOf(order.Program).GivePipe(ends[1])
 		err = errors.Join(err, unix.SetNonblock(ends[0], true))
 		ours[i], theirs = os.NewFile(uintptr(ends[0]), "exec"), append(theirs, ends[1])
 	}

@@ -45,7 +45,7 @@ func (p *Process) WatchExit(w ExitWatcher, unbegun bool) (watching bool) {
 	e := &p.exitWatch
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if w != nil && p.PID() == 0 && (!unbegun || p.Runtime != nil) { // the shim's child would be the runtime
+	if w != nil && p.PID() == 0 && (!unbegun || p.Runtime != nil || len(p.Further) > 0) { // not the shim's next child
 		return false
 	}
 	e.watcher = w

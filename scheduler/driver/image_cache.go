@@ -2,6 +2,7 @@ package driver
 
 import (
 	"path/filepath"
+	"slices"
 
 	"missingos/scheduler/driver/internal/unpacked"
 )
@@ -19,13 +20,21 @@ func (d *Driver) startImageCache() {
 
 // holdImages keeps the images of a task that an earlier daemon has started.
 func (p *Process) holdImages() {
-	roots := p.stepImages()
-	if p.Image != "" {
-		roots = append(roots, p.Image)
+	for _, root := range p.imageRoots() {
+		p.driver.ImageCache().Hold(filepath.Base(filepath.Dir(root)), &p.images)
 	}
-	for _, root := range roots {
-		if root != "" {
-			p.driver.ImageCache().Hold(filepath.Base(filepath.Dir(root)), &p.images)
+}
+
+// imageRoots lists the unpacked images of the task's command, its programs and its steps.
+func (p *Process) imageRoots() []string {
+	roots := slices.DeleteFunc(p.stepImages(), func(root string) bool { return root == "" })
+	if p.Image != "" {
+		roots = append(roots, filepath.Join(p.dir, p.Image))
+	}
+	for _, program := range p.Further {
+		if program.Image != "" {
+			roots = append(roots, filepath.Join(p.dir, program.Image))
 		}
 	}
+	return roots
 }

@@ -47,23 +47,32 @@ func withTmpfs(mounts, tmpfs []specs.Mount) []specs.Mount {
 
 // noteImageVolumes warns of the Volumes of an image that no mount covers, and has the missing ones created.
 func (p *Process) noteImageVolumes(img *image.Image, mounts []specs.Mount) {
-	var bare []string
-	declared := slices.Sorted(maps.Keys(img.Config.Volumes))
-	for _, name := range declared[:min(len(declared), jobspec.MaxItems)] {
-		dir, ok := resolveInImage(img.Root, name)
-		covers := func(m specs.Mount) bool { return jobspec.Within(dir, m.Destination) }
-		if !ok || slices.ContainsFunc(mounts, covers) {
-			continue
-		}
-		bare = append(bare, dir)
-		if _, err := os.Lstat(img.Root + dir); os.IsNotExist(err) {
-			p.ImageDirs = append(p.ImageDirs, dir)
-		}
-	}
+	bare := bareVolumes(img, mounts)
+	p.ImageDirs = missingDirs(img, bare)
 	if bare != nil {
 		p.addNote(fmt.Sprintf("what it writes to the image's volume %.200s is lost when the task ends: "+
 			"add it to volumes", strings.Join(bare, ", ")))
 	}
+}
+
+// bareVolumes lists the Volumes of an image that no mount covers.
+func bareVolumes(img *image.Image, mounts []specs.Mount) (bare []string) {
+	declared := slices.Sorted(maps.Keys(img.Config.Volumes))
+	for _, name := range declared[:min(len(declared), jobspec.MaxItems)] {
+		dir, ok := resolveInImage(img.Root, name)
+		covers := func(m specs.Mount) bool { return jobspec.Within(dir, m.Destination) }
+		if ok && !slices.ContainsFunc(mounts, covers) {
+			bare = append(bare, dir)
+		}
+	}
+	return bare
+}
+
+func missingDirs(img *image.Image, dirs []string) []string {
+	return slices.DeleteFunc(slices.Clone(dirs), func(dir string) bool {
+		_, err := os.Lstat(img.Root + dir)
+		return !os.IsNotExist(err)
+	})
 }
 
 // exposedPorts lists the TCP ports of an image for a service on the host's network whose spec has none.

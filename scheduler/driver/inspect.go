@@ -9,11 +9,13 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"missingos/scheduler/driver/inspect"
 	"missingos/scheduler/driver/session"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/work"
 )
 
@@ -25,11 +27,12 @@ const (
 
 // InspectTargets lists the task's processes. The first is the one that a debugger attaches to by default.
 func (p *Process) InspectTargets() (targets []inspect.Target) {
-	if p.PID() == 0 || !p.touch() { // its cgroup may have the processes of another task
+	if !chans.Closed(p.started) || !p.touch() { // its cgroup may have the processes of another task
 		return nil
 	}
 	all := p.debuggees()
-	main, _ := chooseDebuggee(all, "")
+	ofCommand := slices.DeleteFunc(slices.Clone(all), func(d debuggee) bool { return p.ProgramOf(d.pid) != "" })
+	main, _ := chooseDebuggee(ofCommand, "")
 	for i, d := range all {
 		targets = append(targets, p.inspectTarget(d))
 		if d == main {
@@ -40,7 +43,7 @@ func (p *Process) InspectTargets() (targets []inspect.Target) {
 }
 
 func (p *Process) inspectTarget(d debuggee) inspect.Target {
-	target := inspect.Target{PID: d.pid, Start: uint64(d.start), UID: p.HostID(p.UID)}
+	target := inspect.Target{PID: d.pid, Start: uint64(d.start), UID: p.HostID(p.briefOf(p.ProgramOf(d.pid)).UID)}
 	if p.HasRange() {
 		target.UID = p.RootID
 	}
@@ -72,7 +75,8 @@ func (d *Driver) KeptAttempts(prefix string) (attempts []*work.Attempt) {
 // RuntimeStacks runs py-spy or jstack on one of the task's processes, in the task's sandbox and as its user.
 func (p *Process) RuntimeStacks(ctx context.Context, of inspect.Process) ([]inspect.Stack, error) {
 	// Beside the task, jstack could neither see an image's files nor connect to a contained JVM.
-	inside := of.Runtime == inspect.Java && (p.Contained || p.Runtime != nil)
+	program := p.ProgramOf(of.PID)
+	inside := of.Runtime == inspect.Java && (p.Contained || p.briefOf(program).Image != "")
 	switch limit := p.Task().Spec.MemoryLimit() * dc.MiB; {
 	case ctx.Err() != nil:
 		return nil, context.Cause(ctx)
@@ -88,7 +92,7 @@ func (p *Process) RuntimeStacks(ctx context.Context, of inspect.Process) ([]insp
 		var out toolOutput
 		if inside {
 			emit := func(o *work.ExecOutput) error { return out.add(o.Stdout, o.Stderr, o.GetExit()) }
-			err = p.Exec(ctx, &work.Exec{Command: command}, emit)
+			err = p.Exec(ctx, &work.Exec{Command: command, Program: program}, emit)
 		} else {
 			emit := func(o *session.Output) error { return out.add(o.Stdout, o.Stderr, o.GetExit()) }
 			err = p.ExecBeside(ctx, of.PID, command, emit)

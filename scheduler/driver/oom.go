@@ -133,7 +133,7 @@ func (p *Process) addOOMToExit() {
 		// The status of the first process would depend on whether the stop signal came in time.
 		e.Code, e.Cause, e.Reason = 128+int(unix.SIGKILL), shim.Failed, reason
 	case e.Code != 0 && (e.Cause == shim.Itself || e.Code == shim.CannotStart):
-		e.Cause, e.Reason = shim.Failed, reason
+		e.Cause, e.Reason = shim.Failed, p.failedProgram()+reason
 	default:
 		e.Reason = JoinNotes(e.Reason, p.OOMNote())
 	}

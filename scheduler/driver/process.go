@@ -38,6 +38,10 @@ type Process struct {
 	adopted   bool
 	links     []diskLink
 	images    unpacked.Holder
+	program   string // see processFor
+
+	programStates   atomic.Pointer[shim.ProgramStates]
+	programsChanged chan struct{}
 
 	started, done, wrote chan struct{}
 	pid, cpuMicros       atomic.Int64
@@ -64,6 +68,7 @@ func (d *Driver) newProcess(name string) *Process {
 	return &Process{
 		berth: &berth{}, driver: d, name: name, dir: d.dir(name), started: make(chan struct{}), done: make(chan struct{}), wrote: make(chan struct{}, 1),
 		timers: suspend.New(), oom: oomState{killed: make(chan struct{})}, newPeers: make(chan struct{}, 1),
+		programsChanged: make(chan struct{}, 1),
 	}
 }
 
@@ -90,7 +95,7 @@ func (p *Process) Done() <-chan struct{} { return p.done }
 // Wrote holds a token when there may be new output.
 func (p *Process) Wrote() <-chan struct{} { return p.wrote }
 
-// PID is the task's first process, once it has started.
+// PID is the first process of the task's command, once that has started.
 func (p *Process) PID() int { return int(p.pid.Load()) }
 
 // Exit tells how the task ended, once it is Done. It turns to shim.Lost if changes of the task are lost afterwards.
@@ -141,6 +146,7 @@ func (p *Process) hear() (vacant bool) {
 		if _, err := p.conn.Receive(&n); err != nil {
 			break
 		}
+		p.hearOfPrograms(&n)
 		if n.Started && !started {
 			p.hasSessions.Store(n.Sessions)
 			p.pid.Store(int64(n.PID))

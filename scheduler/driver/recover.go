@@ -222,8 +222,7 @@ func (d *Driver) Prune(now time.Time, needed func(name string) bool) error {
 	}
 	used := map[string]bool{}
 	for _, p := range d.processes() {
-		used[filepath.Join(p.dir, p.Image)] = true
-		for _, root := range p.stepImages() {
+		for _, root := range p.imageRoots() {
 			used[root] = true
 		}
 	}
@@ -237,7 +236,8 @@ func thin(dir string) (unsealed bool) {
 	for _, e := range entries {
 		output := strings.HasPrefix(e.Name(), "std")
 		syslog := strings.HasPrefix(e.Name(), shim.SyslogStream)
-		if output && sealed || syslog || slices.Contains([]string{shim.TempDir, shim.VarDir, shim.BundleDir}, e.Name()) {
+		temporary := slices.Contains([]string{shim.TempDir, shim.VarDir, shim.BundleDir, shim.ScratchDir}, e.Name())
+		if output && sealed || syslog || temporary {
 			_ = os.RemoveAll(filepath.Join(dir, e.Name())) // or with the whole directory
 		}
 		unsealed = unsealed || output && !sealed

@@ -14,6 +14,7 @@ import (
 	"missingos/scheduler/driver/session"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/work"
 )
 
@@ -54,7 +55,11 @@ func (d *Driver) Session(ctx context.Context, a *work.Attempt, start *session.St
 	if start.Debug {
 		return c.debug(ctx, start)
 	}
-	c.order.Command = p.expand(start.Command)
+	var err error
+	if c.program, err = p.chooseProgram(start.Program); err != nil {
+		return err
+	}
+	c.order.Command = p.expand(c.program, start.Command)
 	if err := p.applySettings(&c.order, start); err != nil {
 		return p.sessionError(dc.Invalid, "%v", err)
 	}
@@ -62,7 +67,7 @@ func (d *Driver) Session(ctx context.Context, a *work.Attempt, start *session.St
 }
 
 func (p *Process) checkSessions() error {
-	if p.PID() == 0 || !p.touch() {
+	if !chans.Closed(p.started) || !p.touch() {
 		return dc.Errorf(dc.Invalid, "session", p.name, "the task is not running")
 	}
 	if !p.hasSessions.Load() {
@@ -83,6 +88,7 @@ func winsize(s *session.Size) *unix.Winsize {
 // A conversation connects a command to the peer of its session.
 type conversation struct {
 	task      *Process
+	program   string // in which it runs; "" for the command
 	order     shim.Session
 	notes     []string
 	lastLines string      // written after the end of the input
@@ -133,7 +139,7 @@ func (c *conversation) run(ctx context.Context, cgroups []int) error {
 }
 
 func (c *conversation) start(conn *shim.Conn, cgroups []int) (err error) {
-	if order := (shim.Order{Session: &c.order}); c.order.Terminal == nil {
+	if order := (shim.Order{Session: &c.order, Program: c.program}); c.order.Terminal == nil {
 		c.stdio, err = c.task.sendWithPipes(conn, order, cgroups...)
 	} else {
 		err = conn.Send(order, cgroups...)

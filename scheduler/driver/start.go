@@ -46,6 +46,8 @@ type Task struct {
 	// GPUParts tell which GPUs it holds, also after their spec has changed. They are empty on a node without one.
 	GPUParts []string `json:",omitempty"`
 	catalog  *devices.Catalog
+	// submitter is the owner of the job, if Owner has become the user of its spec.
+	submitter *work.Owner
 	// IDs is that of work.Job.
 	IDs uint32 `json:",omitempty"`
 	// LowPorts lets the task publish privileged ports.
@@ -62,6 +64,8 @@ type Task struct {
 	Secrets map[string][]byte `json:"-"`
 	// Pinned is the spec's image with its digest, if that is a reference.
 	Pinned string `json:",omitempty"`
+	// PinnedPrograms are the same for each of the spec's programs.
+	PinnedPrograms []string `json:",omitempty"`
 	// ImageNote is set by the driver. It says which settings of the image do not hold, also after the task has ended.
 	ImageNote string
 	// Format013 tells whether the gate of 0.13 was open when the task started.
@@ -113,7 +117,7 @@ func (d *Driver) Start(ctx context.Context, t *Task) (*Process, error) {
 	if !d.sandbox && len(t.Spec.Mounts) > 0 || d.runtime == nil && t.Spec.Image != "" {
 		return nil, errors.New("this node cannot give it a sandbox, or run its image")
 	}
-	if err := d.checkSandbox(t); err != nil {
+	if err := cmp.Or(d.checkSandbox(t), d.checkPrograms(t)); err != nil {
 		return nil, err
 	}
 	p := d.newProcess(t.Attempt.Name())
@@ -147,6 +151,7 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 		PrivateNetwork: s.Private, HasSecrets: len(s.Secrets) > 0, StopSignal: s.StopSignal,
 		ShmBytes: s.ShmMiB * dc.MiB,
 	}}
+	p.Reusable = p.Reusable && len(s.Programs)+len(s.Scratch) == 0
 	if s.KeepDisconnected {
 		p.KeepFor = dc.JobKeepAlone
 	}
@@ -177,6 +182,9 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 		p.addDeviceGroups()
 		p.describe(nil)
 		err = p.openVolumes(ctx)
+	}
+	if err == nil {
+		err = p.describePrograms(ctx)
 	}
 	if err == nil {
 		err = p.provideAccounts()
@@ -267,7 +275,7 @@ func (p *Process) describeCommand(config oci.ImageConfig, dir, root string) {
 	default:
 		verbatim = slices.Concat(config.Entrypoint, config.Cmd)
 	}
-	expanded := p.expand(slices.Concat(verbatim, t.Spec.Command, t.Spec.Args))
+	expanded := p.expand("", slices.Concat(verbatim, t.Spec.Command, t.Spec.Args))
 	p.Command = slices.Concat(verbatim, expanded[len(verbatim):])
 	if t.Spec.FromSbatch() {
 		p.describeSlurm(root)
@@ -278,14 +286,14 @@ func (p *Process) describeCommand(config oci.ImageConfig, dir, root string) {
 
 var variable = regexp.MustCompile(`\$(\w+|\{\w+\})`)
 
-// expand replaces $NAME in a command, where the task has such a variable and no shell is going to.
-func (p *Process) expand(command []string) (words []string) {
+// expand replaces $NAME in a command, where a program has such a variable and no shell is going to.
+func (p *Process) expand(program string, command []string) (words []string) {
 	if p.Task().Spec.Verbatim || len(command) > 2 && command[1] == "-c" && strings.HasSuffix(command[0], "sh") {
 		return command
 	}
 	for _, word := range command {
 		words = append(words, variable.ReplaceAllStringFunc(word, func(name string) string {
-			for _, e := range p.Env {
+			for _, e := range p.briefOf(program).Env {
 				if value, ok := strings.CutPrefix(e, strings.Trim(name, "${}")+"="); ok {
 					return value
 				}

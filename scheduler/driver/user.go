@@ -37,7 +37,7 @@ func (t *Task) asUser() (*Task, error) {
 		return nil, fmt.Errorf("user: this node's daemon is not root, and cannot run tasks with gid %d", owner.Gid)
 	}
 	changed := *t
-	changed.Owner = owner
+	changed.Owner, changed.submitter = owner, t.Owner
 	return &changed, nil
 }
 

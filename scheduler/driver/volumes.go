@@ -32,6 +32,9 @@ func (p *Process) openVolumes(ctx context.Context) error {
 		return err
 	}
 	t := p.Task()
+	for _, dir := range t.Spec.Scratch {
+		p.Volumes = append(p.Volumes, shim.Volume{Target: dir, Dir: true, Scratch: true})
+	}
 	wanted := slices.DeleteFunc(slices.Clone(t.Spec.Volumes), func(v jobspec.Volume) bool { return v.Source == "" })
 	if len(wanted) == 0 {
 		return nil
@@ -75,7 +78,10 @@ func (p *Process) volumeMounts(imageRoot string) (mounts []specs.Mount, _ error)
 
 func (p *Process) volumeMount(i int, target string) specs.Mount {
 	m := specs.Mount{Destination: target, Type: "bind", Source: shim.VolumePath(i), Options: []string{"bind"}}
-	if p.RootID == 0 { // see bind
+	if p.program != "" {
+		m.Source = shim.VolumePath(p.Volumes[i].Of)
+	}
+	if p.RootID == 0 || p.program != "" && p.Volumes[i].ReadOnly { // see bind
 		if m.Options = append(m.Options, "nosuid", "nodev"); p.Volumes[i].ReadOnly {
 			m.Options = append(m.Options, "ro")
 		}
@@ -85,5 +91,5 @@ func (p *Process) volumeMount(i int, target string) specs.Mount {
 
 // seeds tells whether a volume gets the image's content while it is empty. Links below /tmp have not been followed.
 func (p *Process) seeds(target string, v shim.Volume) bool {
-	return p.HasRange() && v.Dir && !v.ReadOnly && !jobspec.Within(target, "/tmp")
+	return p.HasRange() && v.Dir && !v.ReadOnly && !v.Scratch && !jobspec.Within(target, "/tmp")
 }

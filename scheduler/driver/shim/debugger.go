@@ -32,34 +32,34 @@ type debuggerEntry struct {
 	Prepared                                 bool // only the privileges remain to be dropped
 }
 
-func (s *shim) spawnDebugger(r *Session, stdio, cgroups []int) (child, error) {
-	if s.twoStages() && len(s.Volumes) > 0 { // nsenter runs as the host's root, and a volume could replace what it loads
+func (in *instance) spawnDebugger(r *Session, stdio, cgroups []int) (child, error) {
+	if in.twoStages() && len(in.shim.Volumes) > 0 { // nsenter runs as the host's root, and a volume could replace what it loads
 		return child{}, errors.New("a contained task of root that has volumes needs an image to be debugged")
 	}
 	e, err := MemoryFile(debuggerEntry{
-		entry:   entry{Command: r.Command, Env: r.Env, UID: s.UID, GID: s.GID, Groups: s.Groups},
-		Cgroups: len(cgroups), Sandbox: s.Sandbox, Image: s.Runtime != nil, Contained: s.Contained,
-		UserNamespace: s.RootID != 0, Range: s.HasRange(),
+		entry:   entry{Command: r.Command, Env: r.Env, UID: in.UID, GID: in.GID, Groups: in.Groups},
+		Cgroups: len(cgroups), Sandbox: in.Sandbox, Image: in.Runtime != nil, Contained: in.Contained,
+		UserNamespace: in.RootID != 0, Range: in.HasRange(),
 	})
 	if err != nil {
 		return child{}, err
 	}
 	defer unix.Close(e)
 	namespace := -1
-	if s.RootID != 0 {
-		if namespace, err = openUserNamespace(int(s.firstPID.Load())); err != nil {
+	if in.RootID != 0 {
+		if namespace, err = openUserNamespace(int(in.firstPID.Load())); err != nil {
 			return child{}, fmt.Errorf("the task's user namespace: %v", err)
 		}
 		defer unix.Close(namespace)
 	}
 	attr := &syscall.ProcAttr{Sys: &syscall.SysProcAttr{Setsid: true, Setctty: r.Terminal != nil}}
-	if s.Sandbox {
+	if in.Sandbox {
 		attr.Sys.Cloneflags = unix.CLONE_NEWNS
 	}
 	for _, fd := range slices.Concat(stdio, []int{e, namespace}, cgroups) {
 		attr.Files = append(attr.Files, uintptr(fd))
 	}
-	pid, ended, err := s.forker.track(func() (int, error) {
+	pid, ended, err := in.shim.forker.track(func() (int, error) {
 		return syscall.ForkExec("/proc/self/exe", append(slices.Clone(os.Args), debugArgument), attr)
 	})
 	return child{pid: pid, ended: ended}, err

@@ -11,8 +11,8 @@ import (
 // detaches tells whether the runtime is to start a command and leave. Otherwise crun adopts what the command leaves in
 // the background, and waits for that too. With a pid namespace, process 1 adopts it.
 // crun also drops the last output of a terminal that it relays.
-func (s *shim) detaches(r *Session) bool {
-	return s.Runtime != nil && filepath.Base(s.Runtime[0]) == "crun" && (s.Docker == nil || r.Terminal != nil)
+func (in *instance) detaches(r *Session) bool {
+	return in.Runtime != nil && filepath.Base(in.Runtime[0]) == "crun" && (in.Docker == nil || r.Terminal != nil)
 }
 
 // keepOrphans has reap keep the statuses of unknown children until done is called. A detached command can end before
@@ -43,24 +43,29 @@ func (f *forker) followDetached(runtime child) (ended chan unix.WaitStatus, left
 		defer done()
 		ws := <-runtime.ended
 		close(left)
-		command := runtime.leaders()[0]
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		switch early, reaped := f.orphans[command]; {
-		case ws != 0 || command == runtime.pid:
+		if command := runtime.leaders()[0]; ws != 0 || command == runtime.pid {
 			ended <- ws
-		case reaped:
-			ended <- early
-		default:
-			f.waiters[command] = ended
+		} else {
+			f.adopt(command, ended)
 		}
 	}()
 	return ended, left
 }
 
+// adopt has the status of a process that a runtime has left sent on ended, also if it has been reaped already.
+func (f *forker) adopt(pid int, ended chan unix.WaitStatus) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if early, reaped := f.orphans[pid]; reaped {
+		ended <- early
+	} else {
+		f.waiters[pid] = ended
+	}
+}
+
 // startDetachedTerminal is startSession for a command whose terminal the runtime makes and hands over. master and
 // stdio are those of the runtime's own terminal, which the user gets if it fails before that.
-func (s *shim) startDetachedTerminal(conn *Conn, r *Session, master int, stdio []int) (c child, err error) {
+func (in *instance) startDetachedTerminal(conn *Conn, r *Session, master int, stdio []int) (c child, err error) {
 	name := fmt.Sprintf("%s/console.%d", bundlePath, Now())
 	listener, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -69,7 +74,7 @@ func (s *shim) startDetachedTerminal(conn *Conn, r *Session, master int, stdio [
 	defer unix.Close(listener)
 	defer unix.Unlink(name)
 	if err = cmp.Or(unix.Bind(listener, &unix.SockaddrUnix{Name: name}), unix.Listen(listener, 1)); err == nil {
-		c, err = s.spawn(r, stdio, "--tty", "--console-socket", name)
+		c, err = in.spawn(r, stdio, "--tty", "--console-socket", name)
 	}
 	if err == nil {
 		<-c.left

@@ -2,7 +2,6 @@ package shim
 
 import (
 	"errors"
-	"fmt"
 	"maps"
 	"os"
 	"path"
@@ -25,6 +24,8 @@ type Docker struct {
 	Groups       []uint32 // that every user has
 	Capabilities []string
 	FixedHome    bool // the image or the spec sets HOME
+
+	SecretEnv []string `json:",omitempty"` // NAME=PATH, for tools.SecretsCommand
 }
 
 // A MountPoint is a directory of the image, without symbolic links, that gets a tmpfs. Before version 1.1.8, runc gives
@@ -69,9 +70,6 @@ func (s *shim) prepareDocker() error {
 	}
 	b.restrict("/dev/shm", unix.MOUNT_ATTR_NOEXEC)
 	_ = os.Chown("/dev/mqueue", int(s.RootID), int(s.RootID)) // not every kernel has it
-	for _, m := range d.MountPoints {
-		b.do(fmt.Sprintf("chmod %o", m.Mode), m.Dir, func() error { return unix.Chmod(imageRoot+m.Dir, m.Mode) })
-	}
 	return b.err
 }
 

@@ -1,6 +1,7 @@
 package shim
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -152,7 +153,8 @@ func (f *forker) forkEntering(program string, command []string, attr *syscall.Pr
 		return 0, err
 	}
 	defer failures.Close()
-	attr.Env, attr.Dir, attr.Files = []string{"GOMAXPROCS=1"}, WorkPath, append(attr.Files, uintptr(e), theirs.Fd())
+	attr.Env, attr.Dir = []string{"GOMAXPROCS=1"}, cmp.Or(attr.Dir, WorkPath)
+	attr.Files = append(attr.Files, uintptr(e), theirs.Fd())
 	sys := attr.Sys
 	sys.Cloneflags, sys.Chroot = sys.Cloneflags|unix.CLONE_NEWUSER, top
 	sys.UidMappings, sys.GidMappings = b.Mappings()

@@ -48,7 +48,11 @@ func (b *builder) startFollowing(s *shim, points []string) {
 
 // find looks for a command as the task would. The shim's own lookups cause no automount, so a child in another session
 // makes each first, on its way to a working directory. It then has no program to run.
-func (f *forker) find(name string) (string, error) {
+func (f *forker) find(name string) (program string, err error) {
+	if f.ownRoot {
+		err = f.onThread(func() (err error) { program, err = f.findInRoot(name); return err })
+		return program, err
+	}
 	if !f.follower.HasAutomounts() {
 		return find(name, f.brief.Env)
 	}

@@ -1,6 +1,7 @@
 package shim
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -15,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/scheduler/driver/internal/follow"
+	"missingos/srv/dc/chans"
 )
 
 // A forker is the thread from which all processes of the task are forked. Go cannot run code between fork and exec, so what they are to inherit is done
@@ -30,6 +32,14 @@ type forker struct {
 	closed  atomic.Bool
 	// follower is nil without Brief.FollowMounts.
 	follower *follow.Follower
+
+	// In a task of several programs.
+	reaper     *forker       // of a sibling
+	gone       chan struct{} // closed when a sibling is to end
+	forked     chan struct{} // wakes reapAlways
+	sharedDirs []int
+	ownRoot    bool   // its children see other files than the shim
+	dir        string // where they start, if not where the task does
 
 	mu      sync.Mutex // held across a fork, so that a child is known before it is reaped
 	waiters map[int]chan unix.WaitStatus
@@ -69,16 +79,28 @@ func (f *forker) serve() {
 		go f.serve()
 		select {}
 	}
-	for call := range f.calls {
-		call()
+	for {
+		select {
+		case call, ok := <-f.calls:
+			if !ok {
+				return
+			}
+			call()
+		case <-f.gone:
+			return
+		}
 	}
 }
 
 // onThread runs call on the thread.
 func (f *forker) onThread(call func() error) error {
 	done := make(chan error)
-	f.calls <- func() { done <- call() }
-	return <-done
+	select {
+	case f.calls <- func() { done <- call() }:
+		return <-done
+	case <-f.gone:
+		return errThreadEnded
+	}
 }
 
 // confine runs on the thread, before its first fork.
@@ -95,7 +117,7 @@ func (f *forker) confine() error {
 			taskRoot = rootInSite
 		}
 		sockets := append(f.sockets(), b.Devices.sockets(taskRoot)...)
-		if err := restrictSockets(taskRoot, b.Runtime != nil || b.Nested, sockets...); err != nil {
+		if err := f.restrictSockets(taskRoot, b.Runtime != nil || b.Nested, sockets...); err != nil {
 			return err
 		}
 	}
@@ -128,7 +150,7 @@ func (f *forker) forkWith(command, env []string, stdio []int, terminal bool) (in
 
 func (f *forker) attributes(env []string, stdio []int, terminal bool) *syscall.ProcAttr {
 	b := f.brief
-	attr := &syscall.ProcAttr{Env: env}
+	attr := &syscall.ProcAttr{Env: env, Dir: f.dir}
 	attr.Sys = &syscall.SysProcAttr{Setsid: true, Setctty: terminal, Pdeathsig: syscall.SIGKILL}
 	for _, fd := range stdio {
 		attr.Files = append(attr.Files, uintptr(fd))
@@ -149,6 +171,10 @@ func (f *forker) attributes(env []string, stdio []int, terminal bool) *syscall.P
 
 // track calls fork, and has reap send the child's status on ended.
 func (f *forker) track(fork func() (int, error)) (pid int, ended chan unix.WaitStatus, err error) {
+	if f.reaper != nil {
+		return f.reaper.track(fork)
+	}
+	defer chans.Wake(f.forked)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	// The thread cannot be stopped until exec is done, which takes as long as /dc does. A collection would stop all others meanwhile, and the lease with them.
@@ -167,7 +193,7 @@ func (f *forker) forkHere(program string, command []string, attr *syscall.ProcAt
 		}
 		f.ready = true
 	}
-	if f.closed.Load() {
+	if cmp.Or(f.reaper, f).closed.Load() {
 		return 0, errors.New("the task is ending")
 	}
 	forkExec := syscall.ForkExec

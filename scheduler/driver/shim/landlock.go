@@ -28,12 +28,15 @@ func LandlockABI() int {
 // restrictSockets keeps what this thread starts from the host's Unix sockets, as far as the kernel can. taskRoot is the
 // task's root as this thread sees it. Nothing can mount under a rule about files, so there is none for a task that
 // mounts: one with nested containers, or an image, which shows none of the host's files anyway.
-func restrictSockets(taskRoot string, mounts bool, sockets ...string) error {
+func (f *forker) restrictSockets(taskRoot string, mounts bool, sockets ...string) error {
 	abi := LandlockABI()
 	if abi < AbstractSocketsABI {
 		return nil
 	}
 	attr := unix.LandlockRulesetAttr{Scoped: unix.LANDLOCK_SCOPE_ABSTRACT_UNIX_SOCKET}
+	if f.brief.PrivateNetwork && len(f.brief.Further) > 0 { // all abstract sockets there are those of its programs
+		attr.Scoped = 0
+	}
 	allowed := map[string]uint64{}
 	if !mounts && abi >= SocketFilesABI {
 		// With any rule about files, moving one to another directory is refused unless it is allowed.
@@ -42,6 +45,9 @@ func restrictSockets(taskRoot string, mounts bool, sockets ...string) error {
 		for _, path := range sockets {
 			allowed[filepath.Join(taskRoot, path)] = unix.LANDLOCK_ACCESS_FS_RESOLVE_UNIX
 		}
+	}
+	if attr == (unix.LandlockRulesetAttr{}) {
+		return nil
 	}
 	ruleset, _, errno := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET,
 		uintptr(unsafe.Pointer(&attr)), unsafe.Sizeof(attr), 0)
@@ -52,6 +58,14 @@ func restrictSockets(taskRoot string, mounts bool, sockets ...string) error {
 	for dir, access := range allowed {
 		if err := allowBeneath(ruleset, dir, access); err != nil {
 			return fmt.Errorf("landlock: %s: %v", dir, err)
+		}
+	}
+	for _, dir := range f.sharedDirs {
+		if attr.Handled_access_fs == 0 {
+			break
+		}
+		if err := addRule(ruleset, dir, unix.LANDLOCK_ACCESS_FS_RESOLVE_UNIX); err != nil {
+			return fmt.Errorf("landlock: %v", err)
 		}
 	}
 	if _, _, errno := unix.Syscall(unix.SYS_LANDLOCK_RESTRICT_SELF, ruleset, 0, 0); errno != 0 {
@@ -78,6 +92,10 @@ func allowBeneath(ruleset uintptr, dir string, access uint64) error {
 		return err
 	}
 	defer unix.Close(fd)
+	return addRule(ruleset, fd, access)
+}
+
+func addRule(ruleset uintptr, fd int, access uint64) error {
 	rule := unix.LandlockPathBeneathAttr{Allowed_access: access, Parent_fd: int32(fd)}
 	_, _, errno := unix.Syscall6(unix.SYS_LANDLOCK_ADD_RULE,
 		ruleset, unix.LANDLOCK_RULE_PATH_BENEATH, uintptr(unsafe.Pointer(&rule)), 0, 0, 0)

@@ -108,6 +108,9 @@ type Brief struct {
 	ImageDirs []string `json:",omitempty"` // to create in the image, for its user; without symbolic links
 	ShmBytes  int64    `json:",omitempty"` // the size of /dev/shm; 0: the kernel's default
 
+	// Further are the programs of before and then the sidecars. With any, the task has started before its command has.
+	Further []Program `json:",omitempty"`
+
 	// CgroupView has the cgroups that a sandbox shows, by their names in CgroupPath: "." for the v2 hierarchy alone,
 	// or else lists of v1 controllers and "unified". With it the task has a cgroup namespace.
 	CgroupView map[string]string `json:",omitempty"`
@@ -128,6 +131,7 @@ type Order struct {
 	Session    *Session      `json:",omitempty"` // only if News.Sessions
 	Image      bool          `json:",omitempty"` // after News.ImagesWanted; the connection then speaks imagestep
 	Next       *Next         `json:",omitempty"` // after News.Vacant, with a descriptor of the task's directory
+	Program    string        `json:",omitempty"` // Exec and Session are for this one, and Fail restarts that sidecar
 
 	fds  []int
 	from int // connections are numbered as they come
@@ -147,6 +151,8 @@ type News struct {
 	Sessions bool `json:",omitempty"` // the shim knows Order.Session
 
 	ImagesWanted int `json:",omitempty"` // so many steps wait for a connection with Order.Image
+
+	Programs *ProgramStates `json:",omitempty"` // with Brief.Further, unless there is an Exit
 }
 
 // An Exit tells how a task ended.
@@ -159,6 +165,8 @@ type Exit struct {
 	TimedOut    bool `json:",omitempty"` // the first reason to end it was its time limit
 
 	Consumed Consumed `json:",omitzero"` // of a task of sbatch
+
+	Programs *ProgramStates `json:",omitempty"` // with Brief.Further
 }
 
 // Exit codes of a task that has not begun, as a shell's.

@@ -22,7 +22,10 @@ const (
 // ownsEtc tells whether the directory /etc is the sandbox's own. When the host replaces or removes a file, the kernel
 // takes the mounts on it away (mount_namespaces(7)), and a private network is of no use without its resolver, nor
 // a login without its account.
-func (b *Brief) ownsEtc() bool { return b.PrivateNetwork && b.Resolver != nil || len(b.Etc) > 0 }
+func (b *Brief) ownsEtc() bool {
+	ownMounts := slices.ContainsFunc(b.Further, func(p Program) bool { return p.rearranges() }) // keepCovers misses those
+	return b.PrivateNetwork && b.Resolver != nil || len(b.Etc) > 0 || ownMounts
+}
 
 // resolver gives the sandbox s.Resolver as its resolv.conf or, if that is nil, the host's. The host's is often a link
 // into /run, which the sandbox does not share.

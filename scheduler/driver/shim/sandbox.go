@@ -102,7 +102,10 @@ func (s *shim) isolate() error {
 	if alias := s.Slurm.TreeAlias; alias != "" {
 		s.Volumes = append(s.Volumes, Volume{Target: alias, Dir: true})
 	}
-	points := b.mountPoints(s)
+	b.scratchDirs(s)
+	b.programImages(s)
+	s.points = b.mountPoints(s)
+	points := slices.Concat(s.points, b.programPoints(s))
 	b.do("make read-only", "/", func() error {
 		return unix.MountSetattr(unix.AT_FDCWD, site, unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: follow.Restrictions})
 	})
@@ -112,7 +115,8 @@ func (s *shim) isolate() error {
 	b.private(s)
 	b.temps(s, points)
 	devices.finish(s)
-	b.volumes(s, points)
+	b.programTempPoints(s)
+	b.volumes(s, s.points)
 	if s.Runtime != nil {
 		b.bundle(&s.Brief)
 		if b.pivot(root); b.err != nil {
@@ -271,16 +275,21 @@ func (b *builder) private(s *shim) {
 
 // bundle lays an overlay on an image, for the runtime to find.
 func (b *builder) bundle(s *Brief) {
-	layers := s.scratch(BundleDir)
-	b.mkdir(0o755, BundleDir+"/rootfs", layers+"/upper", layers+"/work")
+	b.mkdir(0o755, BundleDir+"/rootfs")
+	b.overlay(s, s.Image, s.scratch(BundleDir), BundleDir+"/rootfs")
+	b.bind(BundleDir, root+bundlePath)
+	b.mount("proc", root+"/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "")
+}
+
+// overlay mounts an image at a point, with its changes in the directory layers.
+func (b *builder) overlay(s *Brief, image, layers, point string) {
+	b.mkdir(0o755, layers+"/upper", layers+"/work")
 	b.do("chown", "/", func() error { return unix.Chown(layers+"/upper", int(s.RootID), int(s.RootID)) })
 	// Without volatile, its end syncs the whole disk.
-	options := fmt.Sprintf("lowerdir=%s,upperdir=%s/upper,workdir=%[2]s/work,volatile", s.Image, layers)
+	options := fmt.Sprintf("lowerdir=%s,upperdir=%s/upper,workdir=%[2]s/work,volatile", image, layers)
 	flags := uintptr(unix.MS_NOSUID | unix.MS_NODEV)
 	if s.Docker != nil && s.HasRange() { // all its files have ids of the range
 		flags = unix.MS_NODEV
 	}
-	b.mount("overlay", BundleDir+"/rootfs", "overlay", flags, options)
-	b.bind(BundleDir, root+bundlePath)
-	b.mount("proc", root+"/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "")
+	b.mount("overlay", point, "overlay", flags, options)
 }

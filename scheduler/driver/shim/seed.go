@@ -24,7 +24,6 @@ const (
 	doomedSuffix  = ".old"           // ends the names of those that are being removed
 	completeCopy  = ".image-content" // a whole copy, whose entries are being moved up
 
-	imageRoot = bundlePath + "/rootfs"
 	// seedTries bounds how often a step starts over because another task has interfered. That does not grow with their
 	// number: they can remove this task's copy once, and completeCopy once.
 	seedTries = 5
@@ -32,23 +31,34 @@ const (
 
 // prepareImage runs in the finished sandbox of an image, before its runtime.
 func (s *shim) prepareImage() error {
-	for _, dir := range s.ImageDirs {
-		if err := errors.Join(os.MkdirAll(imageRoot+dir, 0o755), s.give(imageRoot+dir)); err != nil {
-			return fmt.Errorf("the image's volume %s: %v", dir, err)
-		}
-	}
 	for i, v := range s.Volumes {
 		if v.Seed == "" {
 			continue
 		}
-		if err := s.seedVolume(v, imageRoot+v.Seed, VolumePath(i)); err != nil {
+		if err := s.seedVolume(v, s.command.imageRoot()+v.Seed, VolumePath(i)); err != nil {
 			return fmt.Errorf("volume %s: copy the image's content: %v", v.Target, err)
 		}
 	}
-	if s.Docker != nil {
-		return s.prepareDocker()
+	if err := s.command.prepareRoot(); err != nil || s.Docker == nil {
+		return err
 	}
-	return nil
+	return s.prepareDocker()
+}
+
+// prepareRoot changes the directories of an image that will get mounts, or stand in for them.
+func (in *instance) prepareRoot() error {
+	for _, dir := range in.ImageDirs {
+		if err := errors.Join(os.MkdirAll(in.imageRoot()+dir, 0o755), in.give(in.imageRoot()+dir)); err != nil {
+			return fmt.Errorf("the image's volume %s: %v", dir, err)
+		}
+	}
+	b := &builder{}
+	if in.Docker != nil {
+		for _, m := range in.Docker.MountPoints {
+			b.do(fmt.Sprintf("chmod %o", m.Mode), m.Dir, func() error { return unix.Chmod(in.imageRoot()+m.Dir, m.Mode) })
+		}
+	}
+	return b.err
 }
 
 func (b *Brief) seedVolume(v Volume, from, to string) error {

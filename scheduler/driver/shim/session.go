@@ -28,11 +28,14 @@ type Session struct {
 }
 
 // environment applies Env to the task's variables.
-func (r *Session) environment(task []string) []string {
-	return append(slices.DeleteFunc(slices.Clone(task), func(old string) bool {
+func (r *Session) environment(task []string) []string { return append(r.withoutOwn(task), r.Env...) }
+
+// withoutOwn leaves out the variables that Env replaces.
+func (r *Session) withoutOwn(task []string) []string {
+	return slices.DeleteFunc(slices.Clone(task), func(old string) bool {
 		name, _, _ := strings.Cut(old, "=")
 		return slices.ContainsFunc(r.Env, func(e string) bool { return strings.HasPrefix(e, name+"=") })
-	}), r.Env...)
+	})
 }
 
 // A child is a command that was started beside the task's first process.
@@ -44,24 +47,24 @@ type child struct {
 }
 
 // spawn starts a command as the task's first process was started. The child must be released, also after an error.
-func (s *shim) spawn(r *Session, stdio []int, detachOptions ...string) (c child, err error) {
-	command, env := r.Command, r.environment(s.Env)
-	if s.Runtime != nil {
-		c.pidFile = fmt.Sprintf("%s/pid.%d", bundlePath, Now())
-		if err := s.describeExec(c.pidFile+".json", r); err != nil {
+func (in *instance) spawn(r *Session, stdio []int, detachOptions ...string) (c child, err error) {
+	command, env := r.Command, r.environment(in.Env)
+	if in.Runtime != nil {
+		c.pidFile = fmt.Sprintf("%s/pid.%d", in.bundle, Now())
+		if err := in.describeExec(c.pidFile+".json", r); err != nil {
 			return c, err
 		}
-		command = s.runtime("exec", "--pid-file", c.pidFile, "--process", c.pidFile+".json", "task")
+		command = in.runtime("exec", "--pid-file", c.pidFile, "--process", c.pidFile+".json", "task")
 	}
-	detached := s.detaches(r)
+	detached := in.detaches(r)
 	if detached {
 		command = slices.Insert(command, len(command)-1, append(detachOptions, "--detach")...)
-		defer s.forker.keepOrphans()()
+		defer in.shim.forker.keepOrphans()()
 	}
-	defer s.raiseOOMScore()()
-	c.pid, c.ended, err = s.forker.forkWith(command, env, stdio, r.Terminal != nil && !detached)
+	defer in.shim.raiseOOMScore()()
+	c.pid, c.ended, err = in.forker.forkWith(command, env, stdio, r.Terminal != nil && !detached)
 	if detached && err == nil {
-		c.ended, c.left = s.forker.followDetached(c)
+		c.ended, c.left = in.shim.forker.followDetached(c)
 	}
 	return c, err
 }
@@ -95,12 +98,13 @@ func nextOrder(conn *Conn) <-chan struct{} {
 	return came
 }
 
-func (s *shim) session(conn *Conn, r *Session, fds []int) {
-	if !s.running.Load() {
+func (s *shim) session(conn *Conn, program string, r *Session, fds []int) {
+	in := s.instanceOf(program)
+	if in == nil {
 		closeAll(fds)
 		return
 	}
-	c, err := s.startSession(conn, r, fds)
+	c, err := in.startSession(conn, r, fds)
 	defer c.release()
 	if err != nil {
 		_ = conn.Send(cannot(err))
@@ -109,7 +113,7 @@ func (s *shim) session(conn *Conn, r *Session, fds []int) {
 	defer s.spare(c, r.Debugger)()
 	var hangUp chan struct{}
 	if r.Terminal != nil || r.Debugger { // neither an interactive shell nor a debugger ends at the stop signal
-		hangUp = s.hangUp
+		hangUp = in.hangUp
 	}
 	select {
 	case ws := <-c.ended:
@@ -123,31 +127,31 @@ func (s *shim) session(conn *Conn, r *Session, fds []int) {
 }
 
 // startSession sends the first answer, starts the command and closes fds.
-func (s *shim) startSession(conn *Conn, r *Session, fds []int) (child, error) {
+func (in *instance) startSession(conn *Conn, r *Session, fds []int) (child, error) {
 	defer closeAll(fds)
 	var masters []int
 	var err error
 	if r.Terminal != nil {
 		var master, slave int
-		if master, slave, err = s.openTerminal(r); err == nil {
+		if master, slave, err = in.openTerminal(r); err == nil {
 			defer closeAll([]int{master, slave})
 			masters, fds = []int{master}, append([]int{slave, slave, slave}, fds...)
 		}
 	}
-	if len(masters) > 0 && !r.Debugger && s.detaches(r) {
-		return s.startDetachedTerminal(conn, r, masters[0], fds)
+	if len(masters) > 0 && !r.Debugger && in.detaches(r) {
+		return in.startDetachedTerminal(conn, r, masters[0], fds)
 	}
 	if err := cmp.Or(err, conn.Send(struct{}{}, masters...)); err != nil {
 		return child{}, err
 	}
 	if r.Debugger {
-		return s.spawnDebugger(r, fds[:3], fds[3:])
+		return in.spawnDebugger(r, fds[:3], fds[3:])
 	}
-	return s.spawn(r, fds)
+	return in.spawn(r, fds)
 }
 
 // openTerminal makes a pseudoterminal in the task's /dev/pts.
-func (s *shim) openTerminal(r *Session) (master, slave int, err error) {
+func (in *instance) openTerminal(r *Session) (master, slave int, err error) {
 	const flags = unix.O_RDWR | unix.O_NOCTTY | unix.O_CLOEXEC
 	if master, err = unix.Open("/dev/ptmx", flags|unix.O_NONBLOCK, 0); err != nil {
 		return 0, 0, fmt.Errorf("/dev/ptmx: %v", err)
@@ -159,11 +163,11 @@ func (s *shim) openTerminal(r *Session) (master, slave int, err error) {
 		return 0, 0, fmt.Errorf("/dev/pts: %v", errno)
 	}
 	slave = int(peer)
-	_ = unix.Fchown(slave, int(s.HostID(s.UID)), -1) // or it cannot be opened by its name
+	_ = unix.Fchown(slave, int(in.HostID(in.UID)), -1) // or it cannot be opened by its name
 	_ = unix.IoctlSetWinsize(master, unix.TIOCSWINSZ, r.Terminal)
 	if modes, err := unix.IoctlGetTermios(slave, unix.TCGETS); err == nil {
 		modes.Iflag |= unix.IUTF8
-		if s.Runtime != nil && !r.Debugger { // the runtime relays to a second terminal, which handles the input
+		if in.Runtime != nil && !r.Debugger { // the runtime relays to a second terminal, which handles the input
 			modes.Iflag, modes.Lflag = 0, 0
 		}
 		_ = unix.IoctlSetTermios(slave, unix.TCSETS, modes)

@@ -30,7 +30,7 @@ type shim struct {
 	lease   *alarm
 	orders  chan Order
 	daemons chan *Conn // nil when one has gone
-	started chan int   // the first process
+	started chan int   // the first process; with a supervisor also 0 before its first program
 	ended   chan Exit
 	wrote   chan struct{}
 	pumps   sync.WaitGroup
@@ -44,13 +44,15 @@ type shim struct {
 	daemon  atomic.Pointer[Conn]
 	syslog  atomic.Pointer[os.File] // the sandbox's /dev/log
 
-	firstPID atomic.Int64 // pid, for other goroutines
+	command    *instance
+	supervisor *supervisor // nil without Brief.Further
+
+	points   []string // where the volumes are mounted
 	covers   []cover
 	varTemp  *unix.Stat_t  // of the sandbox's own /var/tmp before its first task
 	treeLink string        // see linkTree
 	renewed  chan struct{} // holds a token when the lease has been extended
-	spared   sync.Map      // the ids of the sessions that get no stop signal
-	hangUp   chan struct{} // closed when the first process has ended within the grace period
+	spared   sync.Map      // by the ids of the sessions that get no stop signal, whether each is a debugger
 
 	steps imageSteps
 
@@ -62,7 +64,7 @@ type shim struct {
 	deadline      time.Duration
 	latest        int // connection that has given an order
 	tied          bool
-	outlived      bool // hangUp is closed
+	outlived      bool // the command's hangUp is closed
 	limit         timeLimit
 	warning       timeLimit // see Slurm.WarnAfter
 	grace, giveUp <-chan time.Time
@@ -89,7 +91,8 @@ func Main() int {
 		return enterDebugger()
 	case TryNestingArgument:
 		return tryNesting()
-	case ProbeArgument, VolumesArgument, RangesArgument, DevicesArgument, TrialsArgument, mounter.ProbeArgument:
+	case ProbeArgument, VolumesArgument, RangesArgument, DevicesArgument, TrialsArgument, mounter.ProbeArgument,
+		ProgramsArgument:
 		return 0
 	case mounter.Argument:
 		return mounter.Main(func(fd int) mounter.Conn { return NewConn(fd) })
@@ -101,7 +104,8 @@ func Main() int {
 		return mapreduce.Main()
 	}
 	s := &shim{orders: make(chan Order), daemons: make(chan *Conn), started: make(chan int), ended: make(chan Exit), wrote: make(chan struct{}, 1)}
-	s.renewed, s.hangUp = make(chan struct{}, 1), make(chan struct{})
+	s.renewed = make(chan struct{}, 1)
+	s.command = &instance{Brief: &s.Brief, shim: s, forker: &s.forker, bundle: bundlePath, hangUp: make(chan struct{})}
 	if err := s.open(); err != nil {
 		fmt.Fprintf(os.Stderr, "dc-shim: dcd starts this program for each task; do not run it by hand (%v)\n", err)
 		return 2
@@ -111,6 +115,9 @@ func Main() int {
 	}
 	if s.Devices != nil && s.Devices.LockMemory {
 		allowLocking()
+	}
+	if len(s.Further) > 0 {
+		s.supervisor = newSupervisor(s)
 	}
 	s.linkDisks()
 	go s.accept()
@@ -141,14 +148,7 @@ func (s *shim) run() Exit {
 	for {
 		select {
 		case s.pid = <-s.started:
-			s.running.Store(true)
-			s.nudge()
-			s.limit.left, s.warning.left = s.Time, s.Slurm.WarnAfter
-			s.limit.suspend(false)
-			s.warning.suspend(false)
-			if s.giveUp != nil {
-				s.killAll()
-			}
+			s.begin()
 		case exit := <-s.ended:
 			if !s.outliveFirst(exit) {
 				return exit
@@ -173,6 +173,19 @@ func (s *shim) run() Exit {
 		case c := <-s.daemons:
 			s.meet(c)
 		}
+	}
+}
+
+func (s *shim) begin() {
+	if s.supervisor == nil || s.pid == 0 {
+		s.running.Store(true)
+		s.limit.left, s.warning.left = s.Time, s.Slurm.WarnAfter
+		s.limit.suspend(false)
+		s.warning.suspend(false)
+	}
+	s.nudge()
+	if s.giveUp != nil {
+		s.killAll()
 	}
 }
 
@@ -223,7 +236,7 @@ func (s *shim) obey(o Order) {
 		s.warning.suspend(*o.Suspend)
 	case o.Tied != nil:
 		s.tied = *o.Tied
-	case o.Signal > 0 && s.pid != 0 && !s.outlived:
+	case o.Signal > 0 && s.pid != 0 && !chans.Closed(s.command.hangUp):
 		_ = unix.Kill(s.pid, unix.Signal(o.Signal))
 	case o.Kill:
 		s.kill(Ordered, "")
@@ -233,6 +246,8 @@ func (s *shim) obey(o Order) {
 		s.stop(Lost, "its node's lease ended")
 	case o.KeepFor != 0:
 		s.keepFor = o.KeepFor
+	case o.Fail != "" && o.Program != "":
+		s.supervisor.restart(o.Program, o.Fail)
 	case o.Fail != "":
 		s.stop(Failed, o.Fail)
 	}
@@ -301,7 +316,7 @@ func (s *shim) finish(exit Exit) (vacant bool) {
 	if s.exit.Cause != Itself {
 		exit.Cause, exit.Reason, exit.TimedOut = s.exit.Cause, s.exit.Reason, s.exit.TimedOut
 	}
-	exit.Consumed = s.forker.takeConsumed()
+	exit.Consumed, exit.Programs = s.forker.takeConsumed(), s.supervisor.report()
 	if text, err := json.Marshal(exit); err == nil {
 		_ = s.dir.WriteFile(ExitFile, text, 0o600) // on a full disk the message has to do
 	}
@@ -314,6 +329,8 @@ func (s *shim) tell(n News) bool {
 	defer s.telling.Unlock()
 	if n.Started, n.PID = s.running.Load(), int(s.hostPID.Load()); n.Exit != nil {
 		s.running.Store(false)
+	} else {
+		n.Programs = s.supervisor.report()
 	}
 	n.Sessions, n.ImagesWanted = true, int(s.steps.waiting.Load())
 	c := s.daemon.Load()
@@ -321,6 +338,12 @@ func (s *shim) tell(n News) bool {
 }
 
 func (s *shim) nudge() { chans.Wake(s.wrote) }
+
+// heard follows each output of the task.
+func (s *shim) heard() {
+	s.spoke.Store(true)
+	s.nudge()
+}
 
 // announce tells the daemon that the task has started, and whenever there may be new output.
 func (s *shim) announce() {
@@ -355,10 +378,10 @@ func (s *shim) hear(c *Conn, number int) {
 			s.daemons <- nil
 			return
 		case o.Exec != nil:
-			s.exec(c, o.Exec, fds)
+			s.exec(c, o.Program, o.Exec, fds)
 			return
 		case o.Session != nil:
-			s.session(c, o.Session, fds)
+			s.session(c, o.Program, o.Session, fds)
 			return
 		case o.Image:
 			s.offerDaemon(c)

@@ -13,6 +13,10 @@ import (
 
 // live starts the task and waits for its end. Both may hang in the kernel.
 func (s *shim) live() {
+	if s.supervisor != nil {
+		s.ended <- s.supervisor.live()
+		return
+	}
 	pid, err := s.start()
 	if err != nil {
 		s.ended <- cannot(err)
@@ -47,22 +51,11 @@ func (s *shim) start() (pid int, err error) {
 		}
 	}
 	s.keepSyslog()
-	stdio, err := s.stdio()
-	defer closeAll(stdio)
-	if err != nil {
+	if err := s.command.start(); err != nil {
 		return 0, err
 	}
-	defer s.raiseOOMScore()()
-	if s.Runtime != nil {
-		pid, err = s.startContainer(stdio)
-	} else {
-		pid, _, err = s.forker.fork(s.Command, stdio)
-	}
-	if err == nil {
-		s.firstPID.Store(int64(pid))
-		s.hostPID.Store(s.onHost(pid))
-	}
-	return pid, err
+	s.hostPID.Store(s.onHost(s.command.pid()))
+	return s.command.pid(), nil
 }
 
 // raiseOOMScore gives the shim the task's score until restore is called, so that what it forks meanwhile inherits it.
@@ -114,15 +107,15 @@ func (s *shim) prepare() (err error) {
 	return os.Chdir(WorkDir)
 }
 
-func (s *shim) give(path string) error {
+func (b *Brief) give(path string) error {
 	if os.Geteuid() != 0 {
 		return nil
 	}
-	return os.Chown(path, int(s.HostID(s.UID)), int(s.HostID(s.GID)))
+	return os.Chown(path, int(b.HostID(b.UID)), int(b.HostID(b.GID)))
 }
 
 // stdio makes the task's three descriptors, and begins to keep what comes out of them.
-func (s *shim) stdio() (fds []int, err error) {
+func (in *instance) stdio() (fds []int, err error) {
 	null, err := unix.Open(os.DevNull, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, err
@@ -133,18 +126,30 @@ func (s *shim) stdio() (fds []int, err error) {
 		if err := unix.Pipe2(pipe[:], unix.O_CLOEXEC); err != nil {
 			return fds, err
 		}
-		s.GivePipe(pipe[1])
+		in.GivePipe(pipe[1])
 		_ = unix.SetNonblock(pipe[0], true)
 		fds = append(fds, pipe[1])
-		k := &keeper{dir: s.dir, stream: stream, segment: s.SegmentBytes}
-		s.pumps.Go(func() {
-			k.pump(os.NewFile(uintptr(pipe[0]), stream), func() {
-				s.spoke.Store(true)
-				s.nudge()
-			})
-		})
+		in.keep(os.NewFile(uintptr(pipe[0]), stream), stream)
 	}
 	return fds, nil
+}
+
+// keep stores what comes out of a pipe. Only the command has the task's stdout.
+func (in *instance) keep(pipe *os.File, stream string) {
+	s := in.shim
+	switch {
+	case in.program != nil:
+		in.pumps.Add(1)
+		s.pumps.Go(func() {
+			defer in.pumps.Done()
+			s.supervisor.stderr.pump(pipe, linePrefix(in.program.Name))
+		})
+	case s.supervisor != nil && stream == Streams[1]:
+		s.pumps.Go(func() { s.supervisor.stderr.pump(pipe, "") })
+	default:
+		k := &keeper{dir: s.dir, stream: stream, segment: s.SegmentBytes}
+		s.pumps.Go(func() { k.pump(pipe, s.heard) })
+	}
 }
 
 func closeAll(fds []int) {
@@ -171,12 +176,13 @@ func (s *shim) onHost(pid int) int64 {
 }
 
 // exec runs a command as the task's first process was run, until it ends or the connection does.
-func (s *shim) exec(c *Conn, command []string, stdio []int) {
-	if !s.running.Load() {
+func (s *shim) exec(c *Conn, program string, command []string, stdio []int) {
+	in := s.instanceOf(program)
+	if in == nil {
 		closeAll(stdio)
 		return
 	}
-	child, err := s.spawn(&Session{Command: command}, stdio)
+	child, err := in.spawn(&Session{Command: command}, stdio)
 	defer child.release()
 	if closeAll(stdio); err != nil {
 		_ = c.Send(cannot(err))

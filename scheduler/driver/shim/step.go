@@ -188,7 +188,7 @@ func (s *shim) runStep(client *os.File, order *stepOrder, layers []int) (code in
 	brief.Nested = false
 	f := &forker{brief: &brief, calls: make(chan func()), cgroup: s.forker.cgroup, old: s.forker.old, inImage: true}
 	go f.serve()
-	r := &stepRoot{shim: s}
+	r := &stepRoot{Brief: &s.Brief}
 	defer r.removeChanges()
 	defer close(f.calls)
 	pid, ended, err := s.startStep(f, r, order, layers)

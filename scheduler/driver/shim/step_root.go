@@ -26,7 +26,7 @@ const (
 
 // A stepRoot is an overlay of an image, at rootInSite in a mount namespace of its own.
 type stepRoot struct {
-	*shim
+	*Brief
 	namespace string // as /proc shows it
 	layers    *os.Root
 	changes   string // its directory in layers
@@ -180,13 +180,12 @@ func (r *stepRoot) enterSite(b *builder) {
 // mountOverlay enters a site, and opens top.
 func (r *stepRoot) mountOverlay(layers []int) error {
 	b := &builder{}
-	if r.DiskBytes > 0 {
-		disk, err := unix.OpenTree(unix.AT_FDCWD, bundlePath, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
+	if len(layers) == 1 { // the changes go to the task's disk
+		disk, err := cloneWritable(bundlePath)
 		if err != nil {
 			return err
 		}
 		defer unix.Close(disk)
-		b.err = unix.MountSetattr(disk, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_clr: unix.MOUNT_ATTR_RDONLY})
 		layers = append(slices.Clip(layers), disk)
 	}
 	r.enterSite(b)
@@ -211,6 +210,18 @@ func (r *stepRoot) mountOverlay(layers []int) error {
 		return err
 	})
 	return b.err
+}
+
+// cloneWritable copies a mount that the sandbox has read-only.
+func cloneWritable(dir string) (int, error) {
+	fd, err := unix.OpenTree(unix.AT_FDCWD, dir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
+	if err != nil {
+		return 0, err
+	}
+	if err = unix.MountSetattr(fd, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_clr: unix.MOUNT_ATTR_RDONLY}); err != nil {
+		_ = unix.Close(fd)
+	}
+	return fd, err
 }
 
 // identify returns the type, the inode and the mount of a descriptor, or zeros.

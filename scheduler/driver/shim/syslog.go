@@ -51,8 +51,7 @@ func (s *shim) keepSyslog() {
 			}
 			message := bytes.TrimRight(buf[:n], "\r\n\x00")
 			k.keep(append(bytes.ReplaceAll(message, []byte{'\n'}, []byte(`\n`)), '\n'))
-			s.spoke.Store(true)
-			s.nudge()
+			s.heard()
 		}
 	}
 	s.pumps.Go(func() {

@@ -23,6 +23,8 @@ type Volume struct {
 	Dir, ReadOnly bool
 	Seed          string `json:",omitempty"` // a directory of the image, without symbolic links, to copy if it is empty
 	Private       bool   `json:",omitempty"` // no other user of /dc can reach it, so it can have any mode of Seed
+	Scratch       bool   `json:",omitempty"` // it has no source but a directory that the shim makes
+	Of            int    `json:",omitempty"` // in a Program: the index of its source in Brief.Volumes
 }
 
 const (
@@ -102,12 +104,16 @@ func (b *builder) mountPoints(s *shim) (points []string) {
 	} else if b.err == nil {
 		points, b.err = ResolveTargets(root, s.Volumes)
 	}
+	b.makePoints(s, points, s.Volumes)
+	return points
+}
+
+func (b *builder) makePoints(s *shim, points []string, volumes []Volume) {
 	for i, point := range points {
 		if s.tempOf(point) == "" {
-			b.do("make a mount point for", s.Volumes[i].Target, func() error { return makePoint(point, s.Volumes[i].Dir) })
+			b.do("make a mount point for", volumes[i].Target, func() error { return makePoint(point, volumes[i].Dir) })
 		}
 	}
-	return points
 }
 
 // volumes mounts them, once the sandbox has its tree and its /tmp.

@@ -30,6 +30,8 @@ func Main() int {
 		status, err = hold(args)
 	case "exec":
 		status, err = execute(args)
+	case "secrets":
+		status, err = executeWithSecrets(args)
 	case "attach":
 		err = attach()
 	case "pack", "unpack":
