@@ -56,6 +56,7 @@ func (s *Spec) keys() []key {
 		{"accept", peers(&s.Accept, same), "jobs that may reach a private service: NAME (of its owner), OWNER/NAME"},
 		{"hosts", s.hosts(), "HOST: NAME, a host name for a service in connect, or for this job"},
 		{"expose", s.expose(), "what the jobs in accept reach: the named ports, or all TCP ports"},
+		{"port-map", s.portMap(), "with expose: all, DIALLED: LISTENING, the only ports that peers reach, and where"},
 		{"reachable", s.reachable(), "when peers and published ports reach a private task: once ready, or started"},
 		{"publish", s.publish(), "NAME: [127.0.0.1:]NUMBER[/udp] ..., 0 for any; the node's ports for a private port"},
 		{"egress", boolean(&s.Egress), "a private task may use TCP and DNS outside the cluster"},

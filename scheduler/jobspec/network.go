@@ -129,6 +129,8 @@ func (p *parser) checkNetwork() error {
 		return refuse(p.seen["reachable"], "reachable needs network: private; other tasks can always be reached")
 	case !s.Private && s.Egress:
 		return refuse(p.seen["egress"], "egress needs network: private; other tasks can connect to any address")
+	case len(s.PortMap) > 0 && !s.ExposeAll:
+		return refuse(p.seen["port-map"], "port-map needs expose: all")
 	case s.ExposeAll && !s.Kind.Endless():
 		return refuse(p.seen["expose"], "expose needs a service: add type: service")
 	case s.HasLivePeers() && proto.Size(s.Peers()) > MaxPeersBytes:

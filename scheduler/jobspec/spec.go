@@ -73,6 +73,7 @@ type Spec struct {
 
 	Hosts     []Alias       // sorted by host name
 	ExposeAll bool          // the jobs in Accept reach every TCP port
+	PortMap   map[int]int   // if not empty, only these of them; each leads to the port that is its value
 	Publish   []Publication // those of one port are adjacent
 	Egress    bool
 	Ingress   []Route // sorted by host and path

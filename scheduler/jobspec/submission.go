@@ -52,7 +52,7 @@ var keys013 = []string{
 // keys016 are the keys that release 0.15 cannot read.
 var keys016 = []string{
 	"poll", "sbatch.own-services", "scratch", "before", "sidecars", "secret-env", "secret-paths", "health.grpc",
-	"live.grpc",
+	"live.grpc", "port-map",
 }
 
 // Read accepts a new spec or refuses it, with the errors of [Parse]. Every node reads the text that is kept, so while

@@ -179,7 +179,7 @@ func (n *Networks) setup(t *driver.Task) proxy.Setup {
 	s := t.Spec
 	setup := proxy.Setup{
 		Cluster: n.cfg.Cluster, Job: t.Job, Connect: s.Connect, Accept: s.Accept,
-		OwnAddress: s.HasOwnAddress(), HasGateway: needsGateway(s), Hosts: hostNames(s),
+		OwnAddress: s.HasOwnAddress(), HasGateway: needsGateway(s), Hosts: hostNames(s), PortMap: s.PortMap,
 	}
 	setup.OnDemand, setup.NodeResolver = t.ReachesOwnServices(), n.resolverFor(t)
 	if s.HasLivePeers() {

@@ -47,7 +47,12 @@ func (p *proxy) admit(c *net.TCPConn, port int) {
 		decline(c, secure, statusRefused, err)
 		return
 	}
-	local, err := p.dialTask(int(wanted))
+	listening, open := p.mapPort(peer, port, int(wanted))
+	if !open {
+		decline(c, secure, statusClosed, errClosed)
+		return
+	}
+	local, err := p.dialTask(listening)
 	if port == AnyPort && errors.Is(err, unix.ECONNREFUSED) {
 		decline(c, secure, statusClosed, errClosed)
 		return
@@ -60,6 +65,19 @@ func (p *proxy) admit(c *net.TCPConn, port int) {
 		_ = c.SetDeadline(time.Time{})
 		relay(leg{secure, c}, plainLeg(local), resetTimeout)
 	}
+}
+
+// mapPort applies PortMap to a connection that has arrived at one of Ports. The map also closes the named ports that
+// it does not lead to, or a client could get past it. The ingress has its routes instead.
+func (p *proxy) mapPort(peer pki.Job, port, wanted int) (listening int, open bool) {
+	switch {
+	case len(p.PortMap) == 0, peer.IsIngress() && slices.Contains(p.Ingress, port):
+		return wanted, true
+	case port == AnyPort:
+		listening, open = p.PortMap[wanted]
+		return listening, open
+	}
+	return port, slices.Contains(slices.Collect(maps.Values(p.PortMap)), port)
 }
 
 // admitPlain serves a connection to a published port.

@@ -76,7 +76,9 @@ func (p *proxy) heldAt(address netip.Addr) *service {
 func (p *proxy) hostAddress(host string) (netip.Addr, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if job, ok := p.peers.Aliases[host]; ok && job == p.Job {
+	// Only a connection through a proxy has its port mapped.
+	mapped := len(p.PortMap) > 0 && p.services[p.Job] != nil
+	if job, ok := p.peers.Aliases[host]; ok && job == p.Job && !mapped {
 		return TaskAddress, true
 	} else if s := p.services[job]; s != nil {
 		return s.heldAddress, true

@@ -80,6 +80,9 @@ type Setup struct {
 	Aliases      map[string]string `json:",omitempty"` // see Peers
 	PublishedUDP []int             `json:",omitempty"` // like Published
 
+	// PortMap, unless it is empty, has the only ports that a client may choose, and the task's port for each.
+	PortMap map[int]int `json:",omitempty"`
+
 	OneOffs bool `json:",omitempty"` // jobs whose names have a [OneOffPrefix] are accepted like their services
 
 	// OnDemand lets the task connect to each service that it looks up; see Report.Want.
