@@ -74,7 +74,7 @@ func singleJobCommands() []*Command {
 		jobVerb("rollback", "3", "return a job to an earlier version (default: the previous one)"),
 		jobVerb("pause", "", "suspend all tasks of a job"),
 		jobVerb("thaw", "", "resume the tasks of a paused job"),
-		jobChownCommand(),
+		jobChownCommand(), jobConvertCommand(),
 	}
 }
 

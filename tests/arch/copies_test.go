@@ -35,6 +35,8 @@ var allowedCopies = map[string]string{
 
 	"ctl/internal/slurm/request.go: a table of size units": "its k and M are short options of sbatch",
 
+	"ctl/internal/kube/resources.go: a table of size units": "in Kubernetes, M is a power of 1000 and m a thousandth",
+
 	"storage/machine/internal/rowkinds/tables.go: a table of size units": "its K and M are kinds of rows",
 
 	"scheduler/jobspec/docker.go: a table of size units":     "the kernel reads the size of a tmpfs",

@@ -34,7 +34,7 @@ var notCompared = map[string]string{
 		data rollback, data warm, data spread, data move, data split,
 		kv load, kv split, kv merge, kv move, kv spread, topic publish, topic take, topic call, lock run, lock cas,
 		job run, job exec, job stop, job kill, job start, job restart, job scale, job signal, job promote, job rollback,
-		job pause, job thaw, job chown, image pull, image build, image rm, image prune,
+		job pause, job thaw, job chown, job convert, image pull, image build, image rm, image prune,
 		image save, image push,
 		volume rm, volume shell, volume import, volume trust, s3 start, s3 stop, s3 key, s3 revoke,
 		compose up, compose build, compose down, compose exec, compose cp, compose stop, compose start, compose restart,
