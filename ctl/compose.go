@@ -202,7 +202,7 @@ func (c composeCall) load(ctx context.Context) (project, selected *types.Project
 	return project, selected, err
 }
 
-// translate returns the whole app, and the services that load selects.
+// translate returns the whole app, and the services that load selects with all others of their tasks.
 func (c composeCall) translate(ctx context.Context) (app *compose.App, chosen []*compose.Service, err error) {
 	project, selected, err := c.load(ctx)
 	var live map[string]*jobspec.Spec
@@ -226,14 +226,11 @@ func (c composeCall) translate(ctx context.Context) (app *compose.App, chosen []
 		return nil, nil, err
 	}
 	c.warn(app.Warnings...)
-	for _, s := range app.Services {
-		if _, ok := selected.Services[s.Name]; ok {
-			chosen = append(chosen, s)
-		}
+	if c.oneOff == nil {
+		return app, app.Select(selected.ServiceNames(), !c.noDeps, ""), nil
 	}
-	if c.oneOff != nil {
-		app.ForOneOff(c.args[0], chosen, live)
-	}
+	chosen = app.Select(selected.ServiceNames(), !c.noDeps, c.args[0])
+	app.ForOneOff(c.args[0], chosen, live)
 	return app, chosen, nil
 }
 

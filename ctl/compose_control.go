@@ -60,10 +60,8 @@ func composeTimeoutFlags(fs *flag.FlagSet, o *composeOptions) {
 }
 
 // withSteps locks the project, and calls do with a step for each service that has a job, after its dependencies.
-func (c composeCall) withSteps(
-	ctx context.Context, lock func(*composeProject, context.Context) (func(), error),
-	do func(*composeProject, []*composeStep) error,
-) error {
+// It replaces each sidecar among the arguments by its host.
+func (c *composeCall) withSteps(ctx context.Context, stops bool, do func(*composeProject, []*composeStep) error) error {
 	name := c.source.Name
 	file, _, err := compose.Load(ctx, c.source)
 	if err == nil {
@@ -75,12 +73,16 @@ func (c composeCall) withSteps(
 	if err != nil {
 		return err
 	}
-	unlock, err := lock(p, ctx)
+	lock := p.lock
+	if stops {
+		lock = p.lockIfFree
+	}
+	unlock, err := lock(ctx)
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	if _, err := p.serviceJobs(c.args); err != nil {
+	if err := c.nameHosts(p, stops); err != nil {
 		return err
 	}
 	jobs, err := p.serviceJobs(nil)
@@ -146,7 +148,7 @@ func (c composeCall) selects(s *composeStep) bool {
 }
 
 func composeStop(ctx context.Context, c composeCall) error {
-	return c.withSteps(ctx, (*composeProject).lockIfFree, func(p *composeProject, steps []*composeStep) error {
+	return c.withSteps(ctx, true, func(p *composeProject, steps []*composeStep) error {
 		steps = slices.DeleteFunc(steps, func(s *composeStep) bool { return !c.names(s.Name) })
 		slices.Reverse(steps)
 		for _, s := range steps {
@@ -187,7 +189,7 @@ func (c composeCall) stopService(ctx context.Context, p *composeProject, service
 }
 
 func composeStart(ctx context.Context, c composeCall) error {
-	return c.withSteps(ctx, (*composeProject).lock, func(p *composeProject, steps []*composeStep) error {
+	return c.withSteps(ctx, false, func(p *composeProject, steps []*composeStep) error {
 		if len(steps) == 0 {
 			return fmt.Errorf("the project %s has no jobs; make them with `dcctl compose up`", p.name)
 		}
@@ -242,7 +244,7 @@ func (c composeCall) withoutJobs(
 }
 
 func composeRestart(ctx context.Context, c composeCall) error {
-	return c.withSteps(ctx, (*composeProject).lock, func(p *composeProject, all []*composeStep) error {
+	return c.withSteps(ctx, false, func(p *composeProject, all []*composeStep) error {
 		var steps []*composeStep
 		for _, s := range all {
 			// As in Docker, only a dependency with restart: true is waited for.

@@ -105,7 +105,7 @@ func pipeArchive(pack func(io.Writer) error, unpack func(io.Reader) error) error
 
 // runTool runs a command as the image's root. A tool that fails has said why on standard error.
 func (e *Env) runTool(ctx context.Context, j *composeJob, task string, command []string) error {
-	start := &session.Start{Command: command, User: "0:0", Workdir: "/"}
+	start := &session.Start{Command: command, User: "0:0", Workdir: "/", Program: j.program}
 	err := e.runSession(ctx, filepath.Base(j.dir), task, start, false)
 	switch status, exited := errors.AsType[exitError](err); {
 	case !exited:

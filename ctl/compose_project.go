@@ -104,6 +104,9 @@ type composeJob struct {
 	parsed       *jobspec.Spec // not nil if it is ours
 	failures     int           // of its tasks, lately
 	ours         bool          // it is the caller's, and a job of this service
+
+	// These are set if the service is only a sidecar in the job; see withSidecars.
+	host, program string
 }
 
 func (j *composeJob) ended() bool { return hasEnded(j.Phase) }
@@ -147,7 +150,8 @@ func (p *composeProject) jobsOf(services []string) ([]*composeJob, error) {
 	return append(jobs, oneOffs...), err
 }
 
-// serviceJobs returns the jobs of services, by default of all, in the order in which they were first started.
+// serviceJobs returns the jobs of services, by default of all, in the order in which they were first started. A
+// sidecar is among them only if it is named.
 func (p *composeProject) serviceJobs(services []string) (jobs []*composeJob, err error) {
 	named := len(services) > 0
 	if !named {
@@ -160,7 +164,11 @@ func (p *composeProject) serviceJobs(services []string) (jobs []*composeJob, err
 		case j != nil && j.ours:
 			jobs = append(jobs, j)
 		case named:
-			return nil, fmt.Errorf("the project %s has no job for %s; see `dcctl compose ps`", p.name, service)
+			if j, err = p.sidecarJob(service); j == nil {
+				return nil, cmp.Or(err,
+					fmt.Errorf("the project %s has no job for %s; see `dcctl compose ps`", p.name, service))
+			}
+			jobs = append(jobs, j)
 		}
 	}
 	return jobs, nil

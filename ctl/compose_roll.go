@@ -72,6 +72,10 @@ func (c composeCall) printSteps(steps []*composeStep) error {
 	t := &table{columns: []string{"service", "job", "action"}}
 	for _, s := range steps {
 		t.rows = append(t.rows, []string{s.Name, s.Job, s.action})
+		spec, _ := jobspec.Parse(s.spec) // a service without replicas has none
+		for _, sidecar := range sidecarServices(spec) {
+			t.rows = append(t.rows, []string{sidecar, s.Job, s.action})
+		}
 	}
 	return t.print(c.Stdout, c.JSON)
 }
@@ -132,6 +136,9 @@ func (c composeCall) begin(ctx context.Context, p *composeProject, s *composeSte
 		if err := c.renewImage(p, s); err != nil {
 			return err
 		}
+	}
+	if err := p.removeFormerJobs(ctx, s.Service); err != nil {
+		return err
 	}
 	return s.submit(ctx, p)
 }

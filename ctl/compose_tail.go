@@ -22,9 +22,9 @@ func (o *composeOptions) setTail(text string) error {
 	return nil
 }
 
-// printTail reads a job's log up to its present end, and prints the last n lines of each task. A log has a limit of
-// size, so it fits into memory.
-func (l *logs) printTail(n int) error {
+// printTail reads a job's log up to its present end, and prints the last n lines of each task among those that choose
+// returns. A log has a limit of size, so it fits into memory.
+func (l *logs) printTail(n int, choose func(log []byte) []byte) error {
 	var all bytes.Buffer
 	env := l.env
 	l.env = env.withStreams(nil, &all)
@@ -33,7 +33,7 @@ func (l *logs) printTail(n int) error {
 	if err != nil {
 		return err
 	}
-	return writeTail(env.Stdout, all.Bytes(), n)
+	return writeTail(env.Stdout, choose(all.Bytes()), n)
 }
 
 func writeTail(w io.Writer, log []byte, n int) error {

@@ -146,7 +146,8 @@ func (c composeCall) deploy(
 func (c composeCall) prepare(
 	ctx context.Context, p *composeProject, app *compose.App, services []*compose.Service, unpublished string,
 ) (steps []*composeStep, _ error) {
-	if err := p.checkNames(services); err != nil {
+	withJobs := withoutSidecars(services)
+	if err := p.checkNames(withJobs); err != nil {
 		return nil, err
 	}
 	app.Disks, app.TrustFiles, app.NamedByCaller = c.disks, c.trustFiles, c.source.NamesProject()
@@ -161,7 +162,7 @@ func (c composeCall) prepare(
 	if err := changes.CreateSecrets(); err != nil {
 		return nil, err
 	}
-	specs, err := p.checkSpecs(ctx, services, unpublished)
+	specs, err := p.checkSpecs(ctx, withJobs, unpublished)
 	if err != nil {
 		return nil, err
 	}
@@ -179,8 +180,9 @@ func (c composeCall) prepare(
 	if err := p.sweepOneOffs(); err != nil {
 		c.warn("ended jobs of `run --rm` were not removed: " + err.Error())
 	}
-	for _, s := range services {
-		forced := c.forceRecreate && c.names(s.Name)
+	named := func(s *compose.Service) bool { return c.names(s.Name) }
+	for _, s := range withJobs {
+		forced := c.forceRecreate && (named(s) || slices.ContainsFunc(s.Sidecars, named))
 		steps = append(steps, &composeStep{Service: s, spec: specs[s.Name], mustRestart: forced})
 	}
 	return steps, nil

@@ -26,7 +26,8 @@ func composeConfig(ctx context.Context, c composeCall) error {
 		return err
 	}
 	var out bytes.Buffer
-	for _, s := range slices.DeleteFunc(services, func(s *compose.Service) bool { return s.Replicas == 0 }) {
+	services = slices.DeleteFunc(services, func(s *compose.Service) bool { return s.Replicas == 0 })
+	for _, s := range withoutSidecars(services) {
 		text, err := s.Spec()
 		if err != nil {
 			return err
@@ -59,6 +60,9 @@ func (c composeCall) jobs(ctx context.Context, services []string) (*composeProje
 		return nil, nil, err
 	}
 	jobs, err := p.jobsOf(services)
+	if len(services) == 0 {
+		jobs = withSidecars(jobs)
+	}
 	return p, jobs, err
 }
 
@@ -75,7 +79,8 @@ func composePs(ctx context.Context, c composeCall) error {
 		}
 		ports := p.publishedPorts(j)
 		for _, row := range tasks.rows {
-			cell := func(column string) string { return tasks.cell(row, column) }
+			own := j.describeSidecar(tasks.cell(row, "task"))
+			cell := func(column string) string { return cmp.Or(own[column], tasks.cell(row, column)) }
 			t.rows = append(t.rows, []string{
 				j.service, filepath.Base(j.dir), cell("task"), cell("state"), cell("node"), cell("ready"), cell("exit"),
 				cmp.Or(strings.Join(ports[cell("task")], ","), "-"), cell("reason"),
@@ -89,7 +94,7 @@ func composePs(ctx context.Context, c composeCall) error {
 func (p *composeProject) publishedPorts(j *composeJob) map[string][]string {
 	byTask := map[string][]string{}
 	latest, err := jobspec.Parse(j.spec)
-	if err != nil || len(latest.Publish) == 0 {
+	if err != nil || len(latest.Publish) == 0 || j.program != "" {
 		return nil
 	}
 	text, _ := os.ReadFile(filepath.Join(p.jobs, "../svc", latest.Name)) // an ended job has none
@@ -155,11 +160,11 @@ func (p *composeProject) printLogs(ctx context.Context, jobs []*composeJob, foll
 	for _, j := range jobs {
 		group.Go(func() error {
 			env := *p.Env
-			env.Stdout = &serviceLog{env: p.Env, service: j.service, printing: &printing}
+			env.Stdout = &serviceLog{env: p.Env, job: j, printing: &printing}
 			l := &logs{env: &env, dir: j.dir, names: []string{"log"}}
 			defer l.close()
 			if tail != nil {
-				if err := l.printTail(*tail); err != nil || !follow {
+				if err := l.printTail(*tail, j.ownLines); err != nil || !follow {
 					return err
 				}
 			}
@@ -175,7 +180,7 @@ func (p *composeProject) printLogs(ctx context.Context, jobs []*composeJob, foll
 // A serviceLog prints the whole lines of a job's log, which begin with the task, under the service's name.
 type serviceLog struct {
 	env      *Env
-	service  string
+	job      *composeJob
 	printing *sync.Mutex
 	rest     []byte
 }
@@ -184,13 +189,16 @@ func (l *serviceLog) Write(text []byte) (int, error) {
 	l.rest = append(l.rest, text...)
 	end := bytes.LastIndexByte(l.rest, '\n') + 1
 	var out bytes.Buffer
-	for line := range strings.Lines(string(l.rest[:end])) {
+	for line := range strings.Lines(string(l.job.ownLines(l.rest[:end]))) {
+		if l.job.program != "" {
+			line = strings.Replace(line, "| "+l.job.program+"| ", "| ", 1)
+		}
 		if !l.env.JSON {
-			out.WriteString(l.service + "-" + line)
+			out.WriteString(l.job.service + "-" + line)
 			continue
 		}
 		o := logObject(strings.TrimSuffix(line, "\n"))
-		_ = json.NewEncoder(&out).Encode(map[string]string{"service": l.service, "task": o.Task, "line": o.Line})
+		_ = json.NewEncoder(&out).Encode(map[string]string{"service": l.job.service, "task": o.Task, "line": o.Line})
 	}
 	l.rest = l.rest[end:]
 	l.printing.Lock()
@@ -210,7 +218,7 @@ func composeExec(ctx context.Context, c composeCall) error {
 	if err != nil {
 		return err
 	}
-	o := &execOptions{terminal: c.terminal, process: c.process, stream: true}
+	o := &execOptions{terminal: c.terminal, process: c.process, program: j.program, stream: true}
 	return o.run(ctx, c.Env, append([]string{filepath.Base(j.dir), tasks[0]}, c.args[1:]...))
 }
 

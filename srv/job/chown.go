@@ -132,15 +132,16 @@ func (s *Service) resubmit(
 	return sub, s.pinImages(dc.WithPrincipal(ctx, here(by.Principal)), sub, by)
 }
 
-// leaveImageClone gives a job of Compose its image's own path in place of a clone, which only its owner may read.
+// leaveImageClone gives a job of Compose its images' own paths in place of clones, which only its owner may read.
 func leaveImageClone(spec *jobspec.Spec) (changed bool) {
 	const variable = "DC_COMPOSE_IMAGE"
-	digest, original, _ := strings.Cut(spec.Env[variable], " ")
-	if !strings.HasPrefix(original, jobspec.DataPath) || !strings.Contains(spec.Image, "/images/"+digest) {
-		return false
+	for _, part := range spec.Parts() {
+		digest, original, _ := strings.Cut(part.Env[variable], " ")
+		if strings.HasPrefix(original, jobspec.DataPath) && strings.Contains(part.Image, "/images/"+digest) {
+			part.Image, changed = original, true
+		}
 	}
-	spec.Image = original
-	return true
+	return changed
 }
 
 // admitOwner refuses a user who could not submit a job's spec, or with whom the job would lose its data.

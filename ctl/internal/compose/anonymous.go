@@ -18,8 +18,8 @@ func (s *Service) addAnonymous(r report, target string, v volume) {
 	if s.surges() {
 		r.warn("deploy.update_config.order", "start-first has no effect: a second task could not have the files of "+
 			"the anonymous volume %s; mount a named volume or a tmpfs there", target)
-		s.spec.Update.Surge = 0
-		removeEntry(entry(&s.extension, "update"), "surge")
+		s.task().spec.Update.Surge = 0
+		removeEntry(entry(&s.task().extension, "update"), "surge")
 	}
 	v.Source = path.Join(s.dir, anonymousDir, s.Name, url.QueryEscape(strings.TrimPrefix(target, "/"))+perTask)
 	v.Exclusive = !v.ReadOnly

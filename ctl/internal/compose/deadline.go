@@ -19,7 +19,8 @@ const launchTime = 5 * time.Minute
 func (s *Service) UseImageCheck(check *jobspec.Check) {
 	s.imageCheck = orZero(check)
 	h := &s.spec.Health
-	if check == nil || h.Disable || h.isZero() || !s.spec.Docker {
+	// A node uses the check of a task's image by itself, but not that of a sidecar's.
+	if check == nil || h.Disable || h.isZero() && s.Host == nil || !s.spec.Docker {
 		return
 	}
 	// As in Docker, the image gives each setting that the file leaves out, also if the file has a test of its own.
@@ -37,10 +38,10 @@ func (s *Service) UseImageCheck(check *jobspec.Check) {
 
 // updatePolicy completes what the file says about updates. A new version may have migrated a volume in part, so the
 // old one does not start on it unless the file asks for that.
-func (s *Service) updatePolicy() update {
+func (s *Service) updatePolicy(volumes map[string]volume) update {
 	u := s.spec.Update
 	writes := entry(&s.extension, "volumes") != nil
-	for _, v := range s.spec.Volumes {
+	for _, v := range volumes {
 		writes = writes || !v.ReadOnly
 	}
 	u.Rollback = cmp.Or(u.Rollback, new(!writes))
@@ -49,8 +50,17 @@ func (s *Service) updatePolicy() update {
 }
 
 // StartTimeout returns how long a task may take to become healthy: the start period, and then all retries of a check
-// that times out. The image's check gives what the file leaves out. It is 0 if neither has a check.
+// that times out. The image's check gives what the file leaves out. It is 0 if neither has a check. The
+// slowest program of the task decides.
 func (s *Service) StartTimeout() time.Duration {
+	longest := s.ownStartTimeout()
+	for _, side := range s.runningSidecars() {
+		longest = max(longest, side.ownStartTimeout())
+	}
+	return longest
+}
+
+func (s *Service) ownStartTimeout() time.Duration {
 	file, image := s.check, s.imageCheck
 	if s.spec.Health.Disable || s.spec.Health.isZero() && !image.Wanted() {
 		return 0

@@ -18,6 +18,8 @@ const (
 	defaultReservation = 128 * dc.MiB
 	// defaultMonitor is Docker's time for which a new task must be well before an update goes on.
 	defaultMonitor = 5 * time.Second
+
+	noLimit = "none" // as the memory-limit of a spec
 )
 
 // setDeployment translates how many tasks run, where, with what, and when they are replaced.
@@ -47,7 +49,7 @@ func (s *Service) setResources(c *types.ServiceConfig, resources types.Resources
 	reserved := cmp.Or(c.MemReservation, reservations.MemoryBytes, limit, defaultReservation)
 	switch p.Memory = sizeText(reserved); limit {
 	case 0:
-		p.MemoryLimit = "none"
+		p.MemoryLimit = noLimit
 	case reserved:
 	default:
 		p.MemoryLimit = sizeText(limit)
@@ -79,6 +81,7 @@ func (s *Service) setUpdate(r report, c types.UpdateConfig) {
 
 // surges tells whether an update runs the old and the new task at the same time.
 func (s *Service) surges() bool {
+	s = s.task()
 	return s.spec.Update.Surge > 0 || entry(entry(&s.extension, "update"), "surge") != nil
 }
 

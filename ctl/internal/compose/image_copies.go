@@ -199,16 +199,19 @@ func removeClone(dir, name string) error {
 	return root.RemoveAll(name)
 }
 
-// RenewImage gives a job's spec what is now at the path of its image. It keeps the clone of one that is gone.
+// RenewImage gives a job's spec what is now at the paths of its images. It keeps the clone of one that is gone.
 func (s *Store) RenewImage(spec *jobspec.Spec) (changed bool, warnings []string) {
-	was, env := spec.Env[imageVariable], map[string]string{}
-	_, name, found := strings.Cut(was, " ")
-	if !found {
-		return false, nil
-	}
-	pinned, warnings := s.pinImage(name, env)
-	if now := env[imageVariable]; now != "" && now != was {
-		spec.Image, spec.Env[imageVariable], changed = pinned, now, true
+	for _, part := range spec.Parts() {
+		was, env := part.Env[imageVariable], map[string]string{}
+		_, name, found := strings.Cut(was, " ")
+		if !found {
+			continue
+		}
+		pinned, said := s.pinImage(name, env)
+		warnings = append(warnings, said...)
+		if now := env[imageVariable]; now != "" && now != was {
+			part.Image, part.Env[imageVariable], changed = pinned, now, true
+		}
 	}
 	return changed, warnings
 }

@@ -25,7 +25,7 @@ const (
 	noResolver   = "tasks use their node's resolver; put the names there"
 	noAddress    = "services have no fixed addresses; use their names"
 	noOwner      = "every user of the image can read the file"
-	noNamespace  = "tasks share no namespaces; put both programs into one image"
+	noNamespace  = "services can share only a network; put both programs into one image"
 	noPortName   = "ports are known by their numbers"
 	noHook       = "put the command into the entrypoint, or into a service of its own"
 )

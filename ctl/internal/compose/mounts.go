@@ -195,7 +195,7 @@ func (a *App) chooseExclusive() {
 	}
 	for _, s := range a.Services {
 		for _, v := range s.spec.Volumes {
-			if !v.ReadOnly && !s.idle {
+			if !v.ReadOnly && !s.idle && !s.sharesInTask(v) {
 				written = append(written, v.Source)
 			}
 		}
@@ -218,6 +218,15 @@ func (a *App) chooseExclusive() {
 			s.spec.Volumes[target] = v
 		}
 	}
+}
+
+// sharesInTask tells whether the service is a sidecar whose task has a volume for an earlier program already.
+func (s *Service) sharesInTask(v volume) bool {
+	if s.Host == nil {
+		return false
+	}
+	earlier := append([]*Service{s.Host}, s.Host.Sidecars[:slices.Index(s.Host.Sidecars, s)]...)
+	return slices.ContainsFunc(earlier, func(other *Service) bool { return other.spec.targetOf(v) != "" })
 }
 
 // isFile tells whether a volume is the copy of a single file.

@@ -33,6 +33,9 @@ func (t *translation) checkNetworks() {
 
 // setNetwork gives a service a private network, in which it finds the services that share one of its networks.
 func (t *translation) setNetwork(r report, s *Service, c *types.ServiceConfig) {
+	if s.Host != nil { // as in Docker, it has no name of its own there
+		return
+	}
 	p := &s.spec
 	p.Network, p.Ports, p.Publish, p.Hosts = "private", map[string]uint32{}, map[string]string{}, map[string]string{}
 	switch c.NetworkMode {
@@ -42,7 +45,7 @@ func (t *translation) setNetwork(r report, s *Service, c *types.ServiceConfig) {
 	case "host":
 		p.Network = "host"
 	default:
-		r.refuse("network_mode", "%s: %s", c.NetworkMode, noNamespace)
+		r.refuse("network_mode", "%s: use host, none, or service:NAME with a service of this project", c.NetworkMode)
 	}
 	s.setIngressPorts(r, c)
 	if p.Network == "host" {

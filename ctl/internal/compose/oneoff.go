@@ -43,6 +43,10 @@ func (o *OneOff) Override(project *types.Project, service string) error {
 	if err != nil {
 		return err
 	}
+	if host := hostOf(c); host != "" {
+		return fmt.Errorf("%s is a sidecar of %s, whose network no other task can join; use `dcctl compose exec %[1]s`",
+			service, host)
+	}
 	if o.Entrypoint != nil {
 		words, err := shellwords.Parse(*o.Entrypoint)
 		if err != nil {
@@ -73,11 +77,12 @@ func (o *OneOff) Override(project *types.Project, service string) error {
 func (a *App) ForOneOff(name string, chosen []*Service, live map[string]*jobspec.Spec) {
 	for _, s := range a.Services {
 		s.oneOff = s.Name == name
-		if live[s.Name] == nil {
+		running := live[s.task().Name]
+		if running == nil {
 			s.idle = len(a.project.Services[s.Name].Profiles) > 0 && (s.oneOff || !slices.Contains(chosen, s))
 			continue
 		}
-		for _, v := range live[s.Name].Volumes {
+		for _, v := range running.Volumes {
 			if !v.Exclusive && !v.ReadOnly {
 				s.shares = append(s.shares, v.Source)
 			}

@@ -2,7 +2,6 @@ package compose
 
 import (
 	"cmp"
-	"maps"
 	"slices"
 
 	"github.com/compose-spec/compose-go/v2/types"
@@ -30,9 +29,7 @@ func (s *Store) RolesIn(project *types.Project) map[string]Role {
 		config, found := defined[name]
 		role := Role{Profiles: config.Profiles, Removed: !found}
 		role.NoReplicas, role.HasReplicas = s.Roles[name].NoReplicas, s.Roles[name].HasReplicas
-		for _, other := range slices.Sorted(maps.Keys(config.DependsOn)) {
-			role.DependsOn = append(role.DependsOn, dependencyOn(other, config.DependsOn[other]))
-		}
+		role.DependsOn = taskDependencies(defined, name)
 		roles[name] = role
 	}
 	return roles
@@ -51,7 +48,9 @@ func (c *Changes) rememberRoles() {
 	roles := c.store.RolesIn(c.app.project)
 	for _, s := range c.services {
 		role := roles[s.Name]
-		if !s.oneOff {
+		if s.Host != nil { // it is to have no job
+			role.NoReplicas, role.HasReplicas = true, false
+		} else if !s.oneOff {
 			role.NoReplicas, role.HasReplicas = s.Replicas == 0, s.Replicas != 0
 		} else if slices.Contains(c.added, s.Name) {
 			role.NoReplicas = true

@@ -51,6 +51,7 @@ type spec struct {
 	Health      health            `yaml:"health,omitempty"`
 	Update      update            `yaml:"update"`
 	Restart     restart           `yaml:"restart,omitempty"`
+	Sidecars    []program         `yaml:"sidecars,omitempty"`
 
 	container `yaml:",inline"`
 }
@@ -91,10 +92,10 @@ type restart struct {
 // position is how jobspec begins an error. It refers to a text that the user has not seen.
 var position = lazyregexp.New(`^.*?line \d+, column \d+: `)
 
-// Spec returns the service's spec in canonical form.
+// Spec returns the spec of the service's job in canonical form. It is not for a sidecar.
 func (s *Service) Spec() ([]byte, error) {
-	complete := s.spec
-	complete.Update = s.updatePolicy()
+	complete := s.withSidecars()
+	complete.Update = s.updatePolicy(complete.Volumes)
 	var root yaml.Node
 	if err := root.Encode(complete); err != nil {
 		return nil, err

@@ -54,7 +54,7 @@ type App struct {
 	project   *types.Project // with what no service uses
 }
 
-// A Service is one job.
+// A Service is one job, or a sidecar in the job of another.
 type Service struct {
 	Name, Job  string
 	Image      string
@@ -62,7 +62,9 @@ type Service struct {
 	Build      *Build // may be nil
 	Replicas   int    // 0: the job is not to run
 	DependsOn  []Dependency
-	Awaited    bool // another service waits for it to complete
+	Awaited    bool       // another service waits for it to complete
+	Host       *Service   // not nil for a sidecar, which has the Job of this service
+	Sidecars   []*Service // in the order in which they start
 
 	spec      spec
 	extension yaml.Node // x-dc
@@ -161,11 +163,16 @@ func Translate(project *types.Project, cluster Cluster) (*App, error) {
 	for _, name := range project.ServiceNames() {
 		t.addService(name)
 	}
+	t.orderTasks()
 	t.checkNetworks()
 	t.addVolumes()
 	t.chooseExclusive()
 	jobs := map[string]string{}
 	for _, s := range t.Services {
+		if s.Host != nil {
+			continue
+		}
+		t.reviewSidecars(s)
 		r := t.report("services", s.Name)
 		if other, taken := jobs[s.Job]; taken {
 			r.refuse("", "its job would have the same name as that of %s; rename one of them", other)
@@ -240,7 +247,7 @@ func (t *translation) addService(name string) *Service {
 			r.refuse("depends_on", "%s has no replicas, so it cannot meet %s", other, d.Condition)
 		}
 	}
-	t.Services = append(t.Services, s)
+	t.Services, s.Host = append(t.Services, s), t.Service(hostOf(c))
 	checkKeys(r, serviceKeys, c)
 	s.setExtension(r, c.Extensions)
 	s.setProcess(r, t.Name, &c)
@@ -251,6 +258,9 @@ func (t *translation) addService(name string) *Service {
 	s.setDeployment(r, &c)
 	t.setNetwork(r, s, &c)
 	t.setMounts(r, s, &c)
+	if s.Host != nil {
+		s.joinHost(r, &c, new(t.project.Services[s.Host.Name]))
+	}
 	if t.cluster.Before014 {
 		s.limitTo013(r, &c)
 	}

@@ -119,7 +119,7 @@ services:
     networks: {default: {ipv4_address: 10.0.0.2}}
     security_opt: ["seccomp:own.json"]
     deploy: {resources: {reservations: {devices: [{capabilities: [tpu]}]}}}
-  c: {image: c, network_mode: "service:b", sysctls: {vm.swappiness: 1}}
+  c: {image: c, network_mode: "container:b", sysctls: {vm.swappiness: 1}}
   C: {image: c, x-dc: {prioritty: 1}}
 volumes:
   vol: {driver: nfs}
