@@ -79,6 +79,10 @@ func (s *Service) pinImages(ctx context.Context, sub *submission, by submitter) 
 		if !pulled {
 			continue
 		}
+		if user, _, _ := strings.Cut(sub.spec.User, ":"); v.ByRoot && user != "" && !namesCaller(by.Principal, user) {
+			return imageError(sub.spec, i, dc.Errorf(dc.Denied, "", "", "the task acts as %s, who cannot read your "+
+				"images; name a path in /dc/data, give the task an image, or leave out user", user))
+		}
 		index, err := readIndex()
 		if err != nil {
 			return imageError(sub.spec, i, err)

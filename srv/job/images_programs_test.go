@@ -223,6 +223,18 @@ func TestANewOwnerGetsTheDigestsOfThePrograms(t *testing.T) {
 	})
 }
 
+func TestATaskThatActsAsAnotherUserCannotHaveRootsImages(t *testing.T) {
+	withStores(t, func(c *storesCluster) {
+		for keys, says := range map[string]string{
+			"user: nobody": "sidecar a: image r.invalid/a: the task acts as nobody", "user: root": "",
+			"user: nobody, image: /dc/data/i": "",
+		} {
+			_, err := c.jobs.Plan(c.as(admin), webSpec(keys+", "+twoSidecars))
+			want(c.t, keys, err, says)
+		}
+	})
+}
+
 func TestAProgramsImageGivesNoMoreThanItsSubmitterHas(t *testing.T) {
 	withStores(t, func(c *storesCluster) {
 		c.policy(true, "deny user:1000 read /dc/data/in/private\n")
