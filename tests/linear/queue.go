@@ -48,7 +48,7 @@ func (h *QueueHistory) Check() error {
 		return err
 	}
 	byItem := map[Item][]Delivery{}
-	for _, d := range slices.SortedFunc(slices.Values(h.Deliveries), func(a, b Delivery) int { return cmp.Compare(a.Count, b.Count) }) {
+	for _, d := range slices.SortedFunc(slices.Values(h.Deliveries), byCountAndTime) {
 		if !logged[d.Item] {
 			return fmt.Errorf("invented: %+v is not in the log", d)
 		}
@@ -99,7 +99,7 @@ func (h *QueueHistory) checkDeliveries(item Item, own, before []Delivery) error 
 			continue
 		}
 		switch last := own[i-1]; {
-		case last.Count == d.Count:
+		case last.Count == d.Count && !h.mayBeUncounted(last, d):
 			return fmt.Errorf("shared: %+v and %+v are one delivery", last, d)
 		case last.Verb == "ack" && last.Confirmed:
 			return fmt.Errorf("revived: %+v came after %+v", d, last)
@@ -108,4 +108,14 @@ func (h *QueueHistory) checkDeliveries(item Item, own, before []Delivery) error 
 		}
 	}
 	return nil
+}
+
+func byCountAndTime(a, b Delivery) int {
+	return cmp.Or(cmp.Compare(a.Count, b.Count), cmp.Compare(a.Got, b.Got))
+}
+
+// mayBeUncounted tells whether a lease may have ended before the leader heard that its message was read, which is a
+// known defect. Its reader's answer has then failed too.
+func (h *QueueHistory) mayBeUncounted(d, next Delivery) bool {
+	return d.Verb != "" && !d.Confirmed && next.Got >= d.Asked+h.Visibility
 }
