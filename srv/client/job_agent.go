@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
@@ -28,6 +29,14 @@ func (j *Jobs) Sync(ctx context.Context, beat func() *work.Heartbeat) (*work.Ord
 
 // Report tells what became of attempts. It needs no request id: an outcome that comes twice changes nothing.
 func (j *Jobs) Report(ctx context.Context, outcomes []*work.Outcome) error {
+	// The programs of many outcomes can exceed what the leader takes at once, and the node would repeat them for ever.
+	size := proto.Size(&dcpb.JobsReportRequest{Outcomes: outcomes})
+	if half := len(outcomes) / 2; half > 0 && size > dc.MaxCommandBytes/4 {
+		if err := j.Report(ctx, outcomes[:half]); err != nil {
+			return err
+		}
+		return j.Report(ctx, outcomes[half:])
+	}
 	_, err := callJobs(ctx, j, j.c.Query, dcpb.JobsClient.Report, func(h *dcpb.Header) *dcpb.JobsReportRequest {
 		return &dcpb.JobsReportRequest{Header: h, Outcomes: outcomes}
 	})

@@ -26,11 +26,13 @@ func (c *cluster) firstTask() *work.Task {
 	return tasks[0]
 }
 
-// reportOfFirst reports an outcome of that task, in the place of its node's agent.
-func (c *cluster) reportOfFirst(o *work.Outcome) error {
-	t := c.firstTask()
-	o.Job, o.Fence = c.job("s").Id, t.Fence
-	return c.jobs.Report(dc.WithPrincipal(c.t.Context(), dc.System(dc.NodeID(t.Node))), []*work.Outcome{o})
+// reportOfFirst reports outcomes of that task, in the place of its node's agent.
+func (c *cluster) reportOfFirst(outcomes ...*work.Outcome) error {
+	t, id := c.firstTask(), c.job("s").Id
+	for _, o := range outcomes {
+		o.Job, o.Fence = id, t.Fence
+	}
+	return c.jobs.Report(dc.WithPrincipal(c.t.Context(), dc.System(dc.NodeID(t.Node))), outcomes)
 }
 
 func TestATaskHasTheProgramsOfItsLatestAttempt(t *testing.T) {
@@ -106,6 +108,20 @@ func TestReportedProgramsAreBoundedAndWaitForTheGate(t *testing.T) {
 		got := c.firstTask().Programs
 		if len(got) != dc.MaxPrograms || got[0].Name != "p0" || got[0].Reason != strings.Repeat("€", 53) {
 			t.Errorf("got %d programs, the first of which is %v", len(got), got[0])
+		}
+	})
+}
+
+func TestABacklogOfOutcomesWithManyProgramsIsTaken(t *testing.T) {
+	simulate(t, 1, func(c *cluster) {
+		c.submit("s type=service")
+		programs := slices.Repeat([]*work.Program{{Name: "p", Reason: strings.Repeat("x", 160)}}, dc.MaxPrograms)
+		var backlog []*work.Outcome
+		for pid := range uint32(1024) {
+			backlog = append(backlog, &work.Outcome{Pid: pid, Programs: programs})
+		}
+		if err := c.reportOfFirst(backlog...); err != nil || c.firstTask().Pid != 1023 {
+			t.Errorf("got %v, and the pid %d", err, c.firstTask().Pid)
 		}
 	})
 }
