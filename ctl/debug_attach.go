@@ -45,7 +45,8 @@ With plain tools: cat /dc/jobs/JOB/tasks/TASK/session`,
 			if !terminal && env.inBackground() { // as under timeout(1) in a script
 				env.Stdin = strings.NewReader("")
 			}
-			start := &session.Start{Command: args[min(3, len(args)):], Debug: true, Process: o.process, Program: o.program}
+			start := &session.Start{Command: args[min(3, len(args)):], Debug: true, Process: o.process}
+			start.Program = o.program
 			return env.runSession(ctx, args[0], args[1], start, terminal)
 		},
 	}

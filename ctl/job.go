@@ -56,7 +56,8 @@ func singleJobCommands() []*Command {
 		},
 		{
 			Noun: "job", Verb: "ps", Args: "JOB", Short: "list a job's tasks, and show why any of them are waiting",
-			Long:    "With plain tools: cat /dc/jobs/JOB/ps /dc/jobs/JOB/why, and grep ^program /dc/jobs/JOB/tasks/*/status",
+			Long: "With plain tools: cat /dc/jobs/JOB/ps /dc/jobs/JOB/why, " +
+				"and grep ^program /dc/jobs/JOB/tasks/*/status",
 			Example: "dcctl job ps count\ndcctl job ps --programs web",
 			Flags: func(fs *flag.FlagSet) any {
 				return fs.Bool("programs", false, "list the programs of each task's before and sidecars instead")

@@ -25,7 +25,8 @@ func jobLogs() *Command {
 		Flags: func(fs *flag.FlagSet) any {
 			o := &logsOptions{}
 			fs.BoolVar(&o.follow, "f", false, "follow the output until the job or task ends")
-			fs.StringVar(&o.program, "program", "", "print only the output of the program with this `name`, or of command")
+			fs.StringVar(&o.program, "program", "",
+				"print only the output of the program with this `name`, or of command")
 			return o
 		},
 		Run: runJobLogs,
