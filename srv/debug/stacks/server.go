@@ -79,8 +79,9 @@ func collect(ctx context.Context, tasks []*driver.Process) Report {
 	b := newBuilder()
 	add := func(p inspect.Process) {
 		index, program := taskOf[p.PID].Task().Attempt.Task, path.Base(cmp.Or(p.Program, "unknown"))
+		within := taskOf[p.PID].ProgramOf(p.PID)
 		for _, s := range p.Stacks {
-			b.add(Group{Tasks: []uint32{index}, Program: program, Stack: s})
+			b.add(Group{Tasks: []uint32{index}, Program: program, Stack: s, Within: within})
 		}
 		for _, reason := range p.Problems {
 			b.problem(program+": "+reason, index)

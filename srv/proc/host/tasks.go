@@ -19,7 +19,7 @@ type Task struct {
 	Group     uint32 // the gid that goes with Owner
 	RootID    uint32 // the first of the host's ids, if it is an image with a range of them
 	Workspace bool
-	// Programs is nil for a task that has only its command. Tasks are compared, so its dynamic type must allow that.
+	// Programs may be nil. Tasks are compared, so its dynamic type must allow that.
 	Programs interface{ ProgramOf(pid int) string }
 }
 

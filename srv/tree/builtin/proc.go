@@ -25,7 +25,7 @@ func (b *set) taskShims() (tasks []host.Task) {
 		t := p.Task()
 		tasks = append(tasks, host.Task{
 			Job: t.Job, Number: t.Attempt.GetTask(), Owner: t.Owner.GetUid(), Shim: p.ShimPID(), Sandboxed: p.Sandbox,
-			Group: t.Owner.GetGid(), RootID: t.RootID, Workspace: t.IsWorkspace(),
+			Group: t.Owner.GetGid(), RootID: t.RootID, Workspace: t.IsWorkspace(), Programs: p,
 		})
 	}
 	return tasks
