@@ -232,6 +232,26 @@ END
 	stop_job "$1"
 }
 
+# The command ends only when the sidecar has been started twice again. The gauges show what the programs leave behind.
+life_of_programs() {
+	cat >jobs/new <<END
+name: $1
+time: 2m
+restart: {delay: 100ms}
+scratch: [/s]
+before:
+  - {name: first-$1, command: 'sleep 0.1; echo first >/s/order'}
+  - {name: second-$1, command: 'echo second >>/s/order'}
+sidecars:
+  - {name: flaky-$1, command: 'sleep 1000 & echo sidecar | tee -a /s/order; test \$(wc -l </s/order) = 5 && wait'}
+command: 'until test \$(wc -l </s/order) = 5; do sleep 0.1; done; xargs </s/order'
+END
+	finish "$1"
+	grep -qx 'first second sidecar sidecar sidecar' "jobs/$1/tasks/0/stdout"
+	grep -q "^program flaky-$1 sidecar stopped 0 2 " "jobs/$1/tasks/0/status"
+	rmdir "jobs/$1"
+}
+
 has_run() { grep -qsx 'phase succeeded' "jobs/$1"/runs/*/status; }
 
 life_of_cron() {

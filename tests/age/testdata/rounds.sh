@@ -11,7 +11,7 @@ lanes=(
 	'file=300 large_file=10 snapshot=10 schedule=1 quota=10 trash=10 writeback=10 watch=10 lock_file=300 session=100'
 	'row=400 table=15 message=300 group=100 topic=15 user=2 secret=50 registration=30 rules=3 line=100 query=5'
 	'large_row=25 job=10 kept_job=10 service=1 cron=1 container=1 disk=1 local_volume=1 map=1 project=1 batch=1'
-	'bucket=3 kafka=1 etcd=3 login=1 token=3 worker=1 backup=1 address=1'
+	'bucket=3 kafka=1 etcd=3 login=1 token=3 worker=1 backup=1 address=1 programs=2'
 )
 
 # round NUMBER prints the number of lives of each kind.
