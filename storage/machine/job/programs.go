@@ -28,10 +28,14 @@ func (j *openJob) notePrograms(t *work.Task, o *work.Outcome) {
 	t.Programs, t.Pid = o.Programs, o.Pid // the command starts after the task's first report
 }
 
-// hasEnded also notices a sidecar that has ended and started again between two reports.
+// hasEnded also notices a sidecar that has ended and started again between two reports. Restarts grows just before a
+// sidecar runs again, so between two reports that say RESTARTING it is no sign of another end.
 func hasEnded(before, now *work.Program) bool {
 	waited, waits := before.GetState() == work.Program_RESTARTING, now.State == work.Program_RESTARTING
-	if waited != waits {
+	switch {
+	case waited && waits:
+		return now.Reason != before.Reason
+	case waited || waits:
 		return waits
 	}
 	return now.Restarts > before.GetRestarts()
