@@ -20,7 +20,7 @@ func (r *Result) Commands(dir string) []string {
 		if strings.HasPrefix(name, filesDir+"/") {
 			to := mountVariable + quote(strings.TrimPrefix(path.Join(r.data, filesDir), "/dc"))
 			from := argument(filepath.Join(dir, filesDir))
-			lines = append(lines, fmt.Sprintf("mkdir -p %s && cp -Rp %s/. %[1]s", to, from))
+			lines = append(lines, "mkdir -p "+to, fmt.Sprintf("cp -Rp %s/. %s", from, to)) // sh -e goes on after a && b
 			break
 		}
 	}

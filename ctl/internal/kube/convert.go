@@ -39,17 +39,21 @@ type conversion struct {
 	objects   []*object
 	byID      map[id]*object
 	workloads []*workload
-	contents  map[*object]map[string]string // of ConfigMaps and Secrets, once they are decoded
+	contents  map[*object]map[string]piece // of ConfigMaps and Secrets, once they are decoded
 	claims    map[id]*claim
 
 	validHosts map[string]bool // whether a spec can have the names of a Service
 }
 
 // Convert may be called once for m. data is the directory in /dc/data for volumes and files.
-func Convert(m *Manifests, data string) (*Result, error) {
+func Convert(m *Manifests, data string) (_ *Result, err error) {
+	defer m.budget.catch(&err)
+	for _, o := range m.objects {
+		o.budget = &m.budget
+	}
 	c := &conversion{
 		Result: &Result{names: m.names, data: data, files: map[string]file{}, secrets: map[string]secret{}},
-		byID:   map[id]*object{}, contents: map[*object]map[string]string{}, claims: map[id]*claim{},
+		byID:   map[id]*object{}, contents: map[*object]map[string]piece{}, claims: map[id]*claim{},
 	}
 	if c.index(m.objects); len(c.workloads) > maxWorkloads {
 		return nil, fmt.Errorf("the manifests have more than %d workloads (maxWorkloads)", maxWorkloads)
@@ -102,6 +106,7 @@ func (c *conversion) each(kind string, do func(*object)) {
 
 // selected lists the workloads whose pods a selector of o matches.
 func (c *conversion) selected(o *object, s selector) (all []*workload) {
+	o.budget.spend(len(c.workloads) * s.cost())
 	for _, w := range c.workloads {
 		if w.object.namespace == o.namespace && s.matches(w.labels) {
 			o.bearsOn(w)

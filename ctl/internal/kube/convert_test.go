@@ -44,6 +44,12 @@ func serviceOf(name, app, rest string) string {
 	return other("Service", name, "spec: {selector: {app: "+app+"}, "+rest+"}")
 }
 
+func cronJob(controller, container string) string {
+	return other("CronJob", "web",
+		"spec: {schedule: '@daily', jobTemplate: {spec: {template: {spec: {"+containers(container)+"}}}}, "+
+			controller+"}")
+}
+
 var (
 	passwords = other("Secret", "s", "data: {a: aHVudGVyMg==}, stringData: {b: hunter3, none: ''}")
 	client    = manifest("Job", "client", "", containers(""))
@@ -67,14 +73,15 @@ var conversions = []struct {
 	},
 	{
 		"recreate", manifest("Deployment", "web", "replicas: 2, strategy: {type: Recreate}", containers("")),
-		"{update: {parallel: 2, deadline: 10m, rollback: false}}", "",
+		"{update: {parallel: 2, deadline: 10m, rollback: false}}", "type",
 	},
 	{"no replicas", manifest("Deployment", "web", "replicas: 0", containers("")), "{count: 1}", "replicas"},
 	{"several members", manifest("StatefulSet", "web", "replicas: 3", containers("")), "{count: 3}", "replicas"},
 	{"daemon set", manifest("DaemonSet", "web", "", containers("")), "{type: system, count: null}", ""},
 	{
 		"job", manifest("Job", "web", "completions: 4, parallelism: 2, activeDeadlineSeconds: 90", containers("")),
-		"{type: batch, count: 4, parallel: 2, retries: 6, max-failures: 1, time: 90s, health: null}", "",
+		"{type: batch, count: 4, parallel: 2, retries: 6, max-failures: 1, time: 90s, health: null}",
+		"activeDeadlineSeconds",
 	},
 	{
 		"cron job", other("CronJob", "web", `spec: {schedule: "0 3 * * *", timeZone: Etc/UTC,
@@ -190,6 +197,87 @@ var conversions = []struct {
 		"a reserved path", web("volumeMounts: [{name: e, mountPath: /proc/x}]", "volumes: [{name: e, emptyDir: {}}]"),
 		"{scratch: null}", "volumeMounts[0]",
 	},
+	{
+		"a Job's defaults, written out", manifest("Job", "web", `backoffLimit: 6, completions: 1, parallelism: 1,
+		completionMode: NonIndexed, manualSelector: false, podReplacementPolicy: TerminatingOrFailed, suspend: no,
+		selector: {matchLabels: {app: web}}`, containers("")+"imagePullSecrets: [{name: ''}]"),
+		"{retries: 6, pull-secret: null}", "",
+	},
+	{"a CronJob's default, written out", cronJob("concurrencyPolicy: Allow", ""), "{type: cron}", ""},
+	{
+		"the name of a run", cronJob("", "env: [{name: A, valueFrom: {fieldRef: {fieldPath: metadata.name}}}]"),
+		"{env: null}", "fieldRef",
+	},
+	{
+		"a queue of work", manifest("Job", "web", "parallelism: 2, backoffLimit: 1", containers("")),
+		"{count: 2}", "parallelism backoffLimit",
+	},
+	{"many retries", manifest("Job", "web", "backoffLimit: 5000", containers("")), "{retries: 1000}", "backoffLimit"},
+	{"only a startup probe", web("startupProbe: {tcpSocket: {port: 1}}", ""), "{live: null}", "startupProbe"},
+	{
+		"a startup probe of its own", web(`startupProbe: {exec: {command: [a]}, failureThreshold: 1080},
+		livenessProbe: {exec: {command: [b]}}, readinessProbe: {tcpSocket: {port: 1}, failureThreshold: 1001}`, ""),
+		"{live: {command: [b], interval: 10s, timeout: 1s, failures: 3, grace: 3h}}", "startupProbe failureThreshold",
+	},
+	{
+		"limits of the pod", web("resources: {limits: {cpu: 1}}", "resources: {limits: {cpu: 2, memory: 1Gi}}"),
+		"{memory: 1G, cpu: 1000m, cpu-limit: 2000m}", "cpu",
+	},
+	{"a request of space", web("resources: {requests: {ephemeral-storage: 1Gi}}", ""), "{disk: 1G}", "containers"},
+	{
+		"binary data", other("ConfigMap", "m", "data: {A: x}, binaryData: {B: /w==}") + web(`
+		envFrom: [{configMapRef: {name: m}}], env: [{name: C, valueFrom: {configMapKeyRef: {name: m, key: B}}}]`, ""),
+		"{env: {A: x}}", "configMapKeyRef",
+	},
+	{
+		"a value in a key",
+		other("Secret", "s", "stringData: {password:hunter2}") + web("envFrom: [{secretRef: {name: s}}]", ""),
+		"{env: null}", "stringData",
+	},
+	{
+		"an empty login",
+		other("Secret", "s", "data: {.dockerconfigjson: ''}") + web("", "imagePullSecrets: [{name: s}]"),
+		"{pull-secret: null}", "name",
+	},
+	{
+		"a volume of no kind", web("volumeMounts: [{name: e, mountPath: /e}]", "volumes: [{name: e, emptyDir: null}]"),
+		"{scratch: [/e]}", "",
+	},
+	{
+		"an empty ConfigMap", other("ConfigMap", "m", "") +
+			web("volumeMounts: [{name: m, mountPath: /m}]", "volumes: [{name: m, configMap: {name: m}}]"),
+		"{volumes: {/m: {source: /dc/data/kube/files/web/m, read-only: true}}}", "",
+	},
+	{
+		"Docker's links", web(`args: ["$(W_PORT_1_TCP_ADDR)"]`, "") + serviceOf("w", "web", "ports: [{port: 1}]"),
+		"{}", "name",
+	},
+	{"a chosen address", web("", "") + serviceOf("w", "web", "clusterIP: 192.0.2.1"), "{}", "clusterIP"},
+	{
+		"a Service from the API server", web("", "") + serviceOf("w, uid: u", "web",
+			"clusterIP: 192.0.2.1, type: LoadBalancer, allocateLoadBalancerNodePorts: true"), "{}", "",
+	},
+	{"a value in the wrong case", web("", "") + serviceOf("w", "web", "type: nodeport"), "{}", "type"},
+	{
+		"a Service from the node's network", web(`args: ["$(W_SERVICE_HOST)"]`, "hostNetwork: true") +
+			serviceOf("w", "web", "ports: [{port: 1}]"), "{}", "hostNetwork",
+	},
+	{
+		"a policy against the ingress", web("", "") + serviceOf("web", "web", "ports: [{port: 80}]") +
+			other("NetworkPolicy", "p", "spec: {podSelector: {}}") + other("Ingress", "i", `spec: {rules: [
+			{host: a.example, http: {paths: [{backend: {service: {name: web, port: {number: 80}}}}]}}]}`),
+		"{}", "ingress",
+	},
+	{
+		"apart from all namespaces", manifest("Job", "x", "", containers("")) +
+			strings.Replace(web("", "affinity: {podAntiAffinity: {"+requiredTerms+`: [{labelSelector: {},
+			topologyKey: kubernetes.io/hostname, namespaceSelector: {}}]}}`), "web}", "web, namespace: n}", 1),
+		"{distinct: true}", "labelSelector",
+	},
+	{
+		"an annotation that ends like a field",
+		strings.Replace(web("", ""), "web}", "web, annotations: {a.status: x}}", 1), "{}", "status",
+	},
 }
 
 func TestConversions(t *testing.T) {
@@ -263,6 +351,17 @@ func TestSecretsHaveTheirValues(t *testing.T) {
 	want := map[string]string{"s.a": "hunter2", "s.b": "hunter3", "web.c.URL": "u:hunter2@hunter3"}
 	if diff := cmp.Diff(r.Secrets(), want); diff != "" {
 		t.Error(diff)
+	}
+}
+
+func TestMountsInsideAVolumeOfFilesHaveTheirPlaces(t *testing.T) {
+	r := convert(t, passwords+other("ConfigMap", "m", "data: {f: x}")+web(`volumeMounts: [
+		{name: s, mountPath: /m/tls}, {name: m, mountPath: /m}, {name: e, mountPath: /m/a/cache},
+		{name: m, mountPath: /m/g, subPath: f}]`, `volumes: [{name: m, configMap: {name: m}}, {name: e, emptyDir: {}},
+		{name: s, secret: {secretName: s, items: [{key: a, path: key}]}}]`))
+	want := []string{"files/web/m/a/cache/..empty", "files/web/m/f", "files/web/m/g", "files/web/m/tls/key", "web.yaml"}
+	if diff := cmp.Diff(sortedKeys(r.files), want); diff != "" || len(r.Leftovers) > 0 {
+		t.Error(diff, r.Leftovers)
 	}
 }
 

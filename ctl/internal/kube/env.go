@@ -37,6 +37,7 @@ type environment map[string]variable
 
 // environment works out a container's variables as the kubelet does, and puts them into the spec.
 func (w *workload) environment(k *container) environment {
+	w.checkLinks(k)
 	env := w.serviceVariables(k)
 	for _, f := range k.get("envFrom").list() {
 		w.addAll(env, f)
@@ -72,13 +73,16 @@ func (w *workload) serviceVariables(k *container) environment {
 	} else if links.exists() || !k.mentions("_SERVICE_") {
 		return env
 	}
-	upper := func(name string) string { return strings.ToUpper(strings.ReplaceAll(name, "-", "_")) }
 	w.c.each("Service", func(o *object) {
 		prefix, ports := upper(o.Name())+"_SERVICE_", o.get("spec", "ports").list()
 		if o.namespace != w.object.namespace || len(ports) == 0 || o.get("spec", "clusterIP").value == "None" ||
 			!wanted && !k.mentions(prefix) {
 			return
 		}
+		if w.spec.Network != "private" && k.mentions(prefix) {
+			w.pod.get("hostNetwork").leave("%sHOST has a name that only a private network resolves", prefix)
+		}
+		o.budget.spend(entryCost * len(ports))
 		env[prefix+"HOST"], env[prefix+"PORT"] = plain(links, o.Name()), plain(links, ports[0].get("port").value)
 		for _, port := range ports {
 			if name := port.get("name").value; name != "" {
@@ -89,7 +93,25 @@ func (w *workload) serviceVariables(k *container) environment {
 	return env
 }
 
+// checkLinks reports a container that mentions a variable of Docker's links, which Kubernetes sets for each Service.
+func (w *workload) checkLinks(k *container) {
+	if !w.pod.get("enableServiceLinks").flag(true) || !k.mentions("_TCP") {
+		return
+	}
+	w.c.each("Service", func(o *object) {
+		for _, port := range o.get("spec", "ports").list() {
+			name := upper(o.Name()) + "_PORT_" + port.get("port").value + "_TCP"
+			if o.namespace == w.object.namespace && k.mentions(name) {
+				k.get("name").leave("%.80s is not set; use the name of the Service", name)
+			}
+		}
+	})
+}
+
+func upper(name string) string { return strings.ToUpper(strings.ReplaceAll(name, "-", "_")) }
+
 func (f *field) mentions(word string) bool {
+	f.object.budget.spend(1 + len(f.value)/64)
 	return strings.Contains(f.value, word) ||
 		slices.ContainsFunc(f.items, func(f *field) bool { return f.mentions(word) })
 }
@@ -111,7 +133,10 @@ func (w *workload) addAll(env environment, f *field) {
 	}
 	prefix := f.get("prefix").text()
 	for key, p := range w.allKeys(kind, ref, ref.get("name").text()) {
-		env[prefix+key] = variable{[]piece{p}, ref}
+		if !p.binary {
+			f.object.budget.keep(prefix)
+			env[prefix+key] = variable{[]piece{p}, ref}
+		}
 	}
 }
 
@@ -122,9 +147,13 @@ func (w *workload) valueFrom(k *container, from *field) (variable, bool) {
 	}
 	if ref.exists() {
 		p, ok := w.oneKey(kind, ref, ref.get("name").text(), ref.get("key").text())
-		return variable{[]piece{p}, ref}, ok
+		if p.binary && !ref.get("optional").flag(false) {
+			ref.leave("a key in binaryData cannot be a variable")
+		}
+		return variable{[]piece{p}, ref}, ok && !p.binary
 	}
 	text, ok := w.downward(k, from)
+	from.object.budget.keep(text)
 	return plain(from, text), ok
 }
 
@@ -185,18 +214,33 @@ func (w *workload) resourceField(k *container, ref *field) (string, bool) {
 // expand replaces $(NAME) and $$ as Kubernetes does. A reference to an unknown variable stays as it is.
 func (env environment) expand(f *field) variable {
 	v, size := variable{origin: f}, 0
-	add := func(pieces ...piece) {
-		for _, p := range pieces {
-			v.pieces, size = append(v.pieces, p), size+len(p.text)+1
+	var text strings.Builder // since the last secret
+	flush := func() {
+		if text.Len() > 0 {
+			v.pieces = append(v.pieces, piece{text: text.String()})
+			text.Reset()
 		}
 	}
+	add := func(pieces ...piece) {
+		for _, p := range pieces {
+			if size += len(p.text) + 1; p.isSecret() {
+				f.object.budget.keep(p.text)
+				flush()
+				v.pieces = append(v.pieces, p)
+			} else {
+				f.object.budget.spend(byteCost * len(p.text))
+				text.WriteString(p.text)
+			}
+		}
+	}
+	unclosed := len(f.text()) - strings.LastIndex(f.text(), ")") // no reference begins in so many bytes at the end
 	for rest := f.text(); rest != ""; {
 		before, after, found := strings.Cut(rest, "$")
 		if before != "" {
 			add(piece{text: before})
 		}
 		name, closed := "", false
-		if strings.HasPrefix(after, "(") {
+		if strings.HasPrefix(after, "(") && len(after) > unclosed {
 			name, rest, closed = strings.Cut(after[1:], ")")
 		}
 		switch known, isSet := env[name]; {
@@ -215,6 +259,7 @@ func (env environment) expand(f *field) variable {
 			return variable{origin: f}
 		}
 	}
+	flush()
 	return v
 }
 

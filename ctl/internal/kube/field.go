@@ -76,6 +76,7 @@ func (f *field) entries() []*field { return f.enter(mapping, "a mapping") }
 func (f *field) list() []*field    { return f.enter(list, "a list") }
 
 func (f *field) enter(want shape, what string) []*field {
+	f.object.budget.spend(visitCost + len(f.items))
 	if f.shape == want {
 		f.entered = true
 		return f.items
@@ -146,8 +147,14 @@ func (f *field) flag(otherwise bool) bool {
 
 // allow takes the field if it has one of the values that ask for what happens here anyway.
 func (f *field) allow(why string, values ...string) {
-	v := f.text()
-	if v != "" && !slices.ContainsFunc(values, func(ok string) bool { return strings.EqualFold(ok, v) }) {
+	if v := f.text(); v != "" && !slices.Contains(values, v) {
+		f.leave("%s", why)
+	}
+}
+
+// forbid takes a flag that is off.
+func (f *field) forbid(why string) {
+	if f.flag(false) {
 		f.leave("%s", why)
 	}
 }

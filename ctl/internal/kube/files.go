@@ -4,6 +4,7 @@ import (
 	"io/fs"
 	"path"
 	"path/filepath"
+	"strings"
 )
 
 // filesDir has the files of ConfigMaps as JOB/VOLUME/PATH, both in the output directory and in that for data.
@@ -16,6 +17,15 @@ var projections = []string{"configMap", "secret", "downwardAPI", "projected"}
 type projectedFile struct {
 	piece
 	mode *field
+}
+
+// placeholder is an empty file that keeps an empty directory. No key of a ConfigMap begins with two dots.
+const placeholder = "..empty"
+
+// A projectedMount is where a container has a volume of projections.
+type projectedMount struct {
+	source        string // in the output directory
+	isDir, isFile bool   // neither, if it has only the files of secrets
 }
 
 // mountFiles mounts a volume of projections. Its plain files are a volume, and each secret is mounted on its own.
@@ -52,13 +62,55 @@ func (w *workload) mountFiles(k *container, m mount, v *field) {
 	if !found && m.sub != "." {
 		m.get("subPath").leave("the volume has no such file")
 	}
-	if !hasPlain {
-		return
+	_, isFile := files[m.sub]
+	if !found && m.sub == "." { // the volume still hides what the image has there
+		w.c.files[path.Join(dir, placeholder)], hasPlain = file{"", 0o644}, true
 	}
-	for name := range secrets { // a mount point cannot be made in a read-only volume
-		w.c.files[path.Join(dir, name)] = file{"", 0o644}
+	put(&k.projected, m.path, projectedMount{path.Join(dir, m.sub), hasPlain && !isFile, isFile})
+	if hasPlain {
+		w.mountVolume(k, m, m.path, volume{Source: path.Join(w.c.data, dir, m.sub), ReadOnly: true})
 	}
-	w.mountVolume(k, m, m.path, volume{Source: path.Join(w.c.data, dir, m.sub), ReadOnly: true})
+}
+
+// addMountPoints makes a place for all that a container mounts inside a volume of files, which is read-only.
+func (w *workload) addMountPoints(k *container) {
+	add := func(f *field, at, name string) {
+		for above := path.Dir(at); above != "/"; above = path.Dir(above) {
+			k.object.budget.spend(len(above))
+			if outer := k.projected[above]; outer.isDir {
+				w.addMountPoint(f, path.Join(outer.source, at[len(above):], name))
+				return
+			}
+		}
+	}
+	for _, at := range sortedKeys(k.SecretPaths) {
+		add(k.get("volumeMounts"), at, "")
+	}
+	for _, m := range k.mounts() {
+		if inner, isProjected := k.projected[m.path]; inner.isFile {
+			add(m.field, m.path, "")
+		} else if inner.isDir || !isProjected {
+			add(m.field, m.path, placeholder)
+		}
+	}
+}
+
+func (w *workload) addMountPoint(f *field, name string) {
+	f.object.budget.spend(len(w.c.files))
+	for other := range w.c.files {
+		if other == name {
+			return
+		}
+		if strings.HasPrefix(other, name+"/") || strings.HasPrefix(name, other+"/") {
+			f.leave("it would mount a file over a directory of another volume, or a directory over a file")
+			return
+		}
+	}
+	if isPlainPath(name) {
+		w.c.files[name] = file{"", 0o644}
+	} else {
+		f.leave("a path inside a volume of files cannot have a $ or a control character")
+	}
 }
 
 // project lists the files of a volume by their paths.
@@ -100,6 +152,7 @@ func (w *workload) project(k *container, v *field) map[string]projectedFile {
 			var ok bool
 			if kind == "" {
 				p.text, ok = w.downward(k, item)
+				item.object.budget.keep(p.text)
 			} else {
 				p, ok = w.oneKey(kind, f, name.text(), item.get("key").text())
 			}
@@ -114,6 +167,7 @@ func (w *workload) project(k *container, v *field) map[string]projectedFile {
 	}
 	for name := range files {
 		for dir := path.Dir(name); dir != "."; dir = path.Dir(dir) {
+			v.object.budget.spend(len(dir))
 			if _, isFile := files[dir]; isFile {
 				v.leave("%.80q is both a file and a directory", dir)
 				return nil

@@ -72,10 +72,12 @@ func backend(f *field, services []*service) (*workload, string) {
 	if !name.exists() { // as before networking.k8s.io/v1
 		name, port = f.get("serviceName"), f.get("servicePort")
 	}
+	f.object.budget.spend(len(services))
 	for _, s := range services {
 		if s.namespace != f.object.namespace || s.Name() != name.text() {
 			continue
 		}
+		f.object.budget.spend(visitCost * len(s.ports))
 		for _, p := range s.ports {
 			if port.text() != strconv.Itoa(p.number) && port.text() != p.name {
 				continue

@@ -23,7 +23,11 @@ var meaningless = strings.Fields(`
 
 func isMeaningless(f *field) bool {
 	path := "." + f.path(false)
+	isAnnotation := f.parent != nil && f.parent.name == "annotations"
 	for _, pattern := range meaningless {
+		if isAnnotation != strings.HasPrefix(pattern, "annotations.") { // the dots in its name separate no fields
+			continue
+		}
 		prefix, open := strings.CutSuffix(pattern, "*")
 		if open && strings.Contains(path, "."+prefix) || strings.HasSuffix(path, "."+pattern) {
 			return true

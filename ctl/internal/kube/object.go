@@ -2,6 +2,7 @@ package kube
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -14,6 +15,7 @@ type object struct {
 	*field
 	file string
 	id
+	budget *budget // of the conversion
 
 	jobs             map[string]bool // that it has a bearing on
 	leftovers, notes map[remark]bool
@@ -58,8 +60,9 @@ func (o *object) bearsOn(w *workload) { o.jobs[w.spec.Name] = true }
 
 func (o *object) remarks(set map[remark]bool) (all []Remark) {
 	jobs := append([]string{}, slices.Sorted(maps.Keys(o.jobs))...)
+	name := strings.Trim(fmt.Sprintf("%.300s/%.300s", o.kind, o.Name()), "/")
 	for r := range set {
-		all = append(all, Remark{o.file, r.line, strings.Trim(o.kind+"/"+o.Name(), "/"), r.field, r.text, jobs})
+		all = append(all, Remark{o.file, r.line, name, r.field, r.text, jobs})
 	}
 	slices.SortFunc(all, func(a, b Remark) int {
 		return cmp.Or(a.Line-b.Line, strings.Compare(a.Field, b.Field), strings.Compare(a.Text, b.Text))
@@ -90,6 +93,15 @@ func labelSelector(f *field) selector {
 		s = append(s, requirement{e.get("key").text(), e.get("operator").text(), e.get("values").texts()})
 	}
 	return s
+}
+
+// cost is that of matching the selector once.
+func (s selector) cost() int {
+	n := 1
+	for _, r := range s {
+		n += 1 + len(r.values)
+	}
+	return n
 }
 
 func (s selector) matches(labels map[string]string) bool {

@@ -83,8 +83,10 @@ func addCondition(to *[]string, f *field, condition string) {
 func (w *workload) selectsOnlyItself(term *field) bool {
 	f := term.get("labelSelector")
 	s := labelSelector(f)
+	f.object.budget.spend(len(w.c.workloads) * s.cost())
+	anywhere := term.get("namespaceSelector").exists() // an empty one means all, and any other is left over
 	if !s.matches(w.labels) || slices.ContainsFunc(w.c.workloads, func(other *workload) bool {
-		return other != w && other.object.namespace == w.object.namespace && s.matches(other.labels)
+		return other != w && (anywhere || other.object.namespace == w.object.namespace) && s.matches(other.labels)
 	}) {
 		f.leave("the tasks of a job can be kept apart from each other, but not from those of other jobs")
 	}

@@ -21,6 +21,8 @@ type container struct {
 	*process
 	program *program // nil for the command
 	once    bool     // it is in before
+
+	projected map[string]projectedMount // by their paths
 }
 
 // findContainers gives each container its place in the spec.
@@ -42,7 +44,8 @@ func (w *workload) findContainers() {
 		if p.Name == jobspec.CommandName {
 			p.Name += "_" // which no container's name has
 		}
-		*to, w.containers = append(*to, p), append(w.containers, &container{f, &p.process, p, to == &s.Before})
+		k := &container{field: f, process: &p.process, program: p, once: to == &s.Before}
+		*to, w.containers = append(*to, p), append(w.containers, k)
 	}
 	for _, f := range w.pod.get("initContainers").list() {
 		policy := f.get("restartPolicy")
@@ -80,6 +83,7 @@ func (w *workload) setPod() {
 		w.setSecurity(k)
 		w.setProbes(k)
 		w.setMounts(k)
+		w.addMountPoints(k)
 	}
 	w.setPlacement()
 	w.setMetrics(w.metadata.get("annotations"), slices.Collect(maps.Values(s.Ports)))
@@ -93,7 +97,7 @@ func (w *workload) setPod() {
 	if deadline := f.get("activeDeadlineSeconds"); !w.endless() && s.Time == "" && deadline.number(0) > 0 {
 		s.carry(deadline, func(s *spec) { s.Time = seconds(deadline.number(0)) })
 	}
-	for i, item := range f.get("imagePullSecrets").list() {
+	for i, item := range slices.DeleteFunc(slices.Clone(f.get("imagePullSecrets").list()), (*field).empty) {
 		if name := item.get("name"); i > 0 {
 			item.leave("a spec has one pull-secret; put the credentials of all registries into it")
 		} else {
@@ -105,10 +109,10 @@ func (w *workload) setPod() {
 		s.carry(item, func(s *spec) { put(&s.Sysctls, name, value) })
 	}
 	for _, key := range []string{"hostPID", "hostIPC"} {
-		f.get(key).allow("a task with an image has namespaces of its own", "false")
+		f.get(key).forbid("a task with an image has namespaces of its own")
 	}
-	f.get("shareProcessNamespace").allow("each program has its own process 1", "false")
-	f.get("hostUsers").allow("the users of an image are not those of the node", "false")
+	f.get("shareProcessNamespace").forbid("each program has its own process 1")
+	f.get("hostUsers").forbid("the users of an image are not those of the node")
 	f.get("schedulerName").allow("there is one scheduler", "default-scheduler")
 	f.get("os", "name").allow("nodes run Linux", "linux")
 }
@@ -177,7 +181,7 @@ func (w *workload) setProcess(k *container) {
 		k.Workdir = dir.text()
 	}
 	for _, key := range []string{"stdin", "stdinOnce", "tty"} {
-		k.get(key).allow("a task has no terminal and no input; use dcctl job exec", "false")
+		k.get(key).forbid("a task has no terminal and no input; use dcctl job exec")
 	}
 	signal := k.get("lifecycle", "stopSignal")
 	if signal.text() != "" && fits(signal, func(s *spec) { s.StopSignal = signal.text() }) {
@@ -214,7 +218,7 @@ func (w *workload) setSecurity(k *container) {
 	k.ReadOnly = own.get("readOnlyRootFilesystem").flag(false)
 	k.NoNewPrivileges = !own.get("allowPrivilegeEscalation").flag(true)
 	k.CapDrop = droppedCapabilities(own.get("capabilities"))
-	own.get("privileged").allow("no task with an image has rights on its node", "false")
+	own.get("privileged").forbid("no task with an image has rights on its node")
 	own.get("procMount").allow("a task has the /proc of its sandbox", "Default")
 	pod.get("supplementalGroupsPolicy").allow("a user also has its groups in the image", "Merge")
 	setting("seccompProfile").get("type").allow("every task has the sandbox's filter", "RuntimeDefault")

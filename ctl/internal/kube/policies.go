@@ -19,6 +19,9 @@ func (r rule) admits(client *workload, port int) bool {
 
 func (c *conversion) addNetworkPolicy(o *object) {
 	f := o.get("spec")
+	for _, item := range f.get("policyTypes").list() {
+		item.allow("must be Ingress or Egress", "Ingress", "Egress")
+	}
 	types := f.get("policyTypes").texts()
 	if len(types) == 0 {
 		if types = []string{"Ingress"}; len(f.get("egress").list()) > 0 {
@@ -62,6 +65,7 @@ func (w *workload) readRule(f *field) rule {
 			continue
 		}
 		ofPods, ofNamespaces := labelSelector(pods), labelSelector(namespaces)
+		f.object.budget.spend(len(w.c.workloads) * (ofPods.cost() + ofNamespaces.cost()))
 		for _, client := range w.c.workloads {
 			inReach := client.object.namespace == w.object.namespace
 			if namespaces.exists() {
@@ -101,6 +105,7 @@ func (n *network) rulePorts() (all []int) {
 // then reach all that are open, which is left over if the policies tell them apart.
 func (w *workload) admit() (clients []*workload) {
 	n, open := &w.network, map[int]bool{}
+	w.object.budget.spend(len(w.c.workloads) * (1 + len(w.spec.PortMap)) * (1 + len(n.rules) + len(n.rulePorts())))
 	for _, client := range w.c.workloads {
 		admitted := n.admits(client, 0) // at any port
 		for _, port := range w.spec.PortMap {
@@ -121,8 +126,15 @@ func (w *workload) admit() (clients []*workload) {
 	return clients
 }
 
-// checkOutsideClients reports a policy that restricts a published port, which anybody reaches here.
+// checkOutsideClients reports a policy that restricts a published port, which anybody reaches here, or that closes the
+// port of a route. Any client that a rule admits may be the old cluster's ingress.
 func (w *workload) checkOutsideClients() {
+	for _, route := range w.spec.Ingress {
+		opens := func(r rule) bool { return r.anyPort || slices.Contains(r.ports, w.spec.Ports[route.Port]) }
+		if w.network.isolated && !slices.ContainsFunc(w.network.rules, opens) {
+			w.network.leavePolicies("the ingress reaches the port %s of %s", route.Port, w.spec.Name)
+		}
+	}
 	for port := range w.spec.Publish {
 		if !w.network.admits(nil, w.spec.Ports[port]) {
 			w.network.leavePolicies("anybody can connect to the published port %s of %s", port, w.spec.Name)

@@ -2,6 +2,7 @@ package kube
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 
 	"missingos/scheduler/jobspec"
@@ -10,7 +11,16 @@ import (
 // A probe is a check with the times that Kubernetes gives it, in seconds.
 type probe struct {
 	check
-	delay, period int
+	delay, period, failures int
+}
+
+// implies tells whether a task that passes p also passes other.
+func (p *probe) implies(other *probe) bool {
+	if other.TCP != "" {
+		return other.TCP == cmp.Or(p.Port, p.TCP, p.GRPC)
+	}
+	return p.HTTP == other.HTTP && p.Port == other.Port && p.GRPC == other.GRPC &&
+		slices.Equal(p.Command, other.Command)
 }
 
 // setProbes converts a container's three probes into two checks. A startup probe becomes the time for which the
@@ -24,11 +34,14 @@ func (w *workload) setProbes(k *container) {
 	if live != nil {
 		grace := live.delay
 		if startup != nil {
-			grace = max(grace, startup.delay+startup.period*startup.Failures)
+			grace = max(grace, startup.delay+startup.period*startup.failures)
 		}
 		k.Live, k.Live.Grace = live.check, seconds(grace)
 	} else if startup != nil {
-		k.get("startupProbe").note("without a liveness probe, a task that never passes it is not restarted")
+		k.get("startupProbe").leave("without a liveness probe, a task that never passes it is not restarted")
+	}
+	if startup != nil && live != nil && ready != nil && !live.implies(startup) && !ready.implies(startup) {
+		k.get("startupProbe").leave("it checks something else than the other probes, and only its time is kept")
 	}
 	switch ready = cmp.Or(ready, startup); {
 	case !w.endless(): // nothing asks whether it is ready
@@ -50,7 +63,10 @@ func (w *workload) probe(k *container, key string) *probe {
 	// Kubernetes takes 0 for the default.
 	p := &probe{delay: f.get("initialDelaySeconds").number(0), period: cmp.Or(f.get("periodSeconds").number(0), 10)}
 	p.Interval, p.Timeout = seconds(p.period), seconds(cmp.Or(f.get("timeoutSeconds").number(0), 1))
-	p.Failures = min(cmp.Or(f.get("failureThreshold").number(0), 3), jobspec.MaxRetries)
+	p.failures = cmp.Or(f.get("failureThreshold").number(0), 3)
+	if p.Failures = min(p.failures, jobspec.MaxRetries); p.Failures < p.failures && key != "startupProbe" {
+		f.get("failureThreshold").leave("a check counts up to %d failures (MaxRetries)", jobspec.MaxRetries)
+	}
 	f.get("successThreshold").allow("one success makes a task ready", "0", "1")
 	switch http := f.get("httpGet"); {
 	case http.exists() && http.get("scheme").text() == "HTTPS":

@@ -34,13 +34,14 @@ const stdin = "-"
 type Manifests struct {
 	names   []string // as the user gave them
 	objects []*object
+	budget  budget
 
 	inputBytes, valueBytes, fields int
 }
 
 // Read reads files, the files below directories other than skip, and for "-" input.
 func Read(names []string, input io.Reader, skip string) (*Manifests, error) {
-	m := &Manifests{names: names}
+	m := &Manifests{names: names, budget: maxWork}
 	for _, name := range names {
 		var err error
 		if name == stdin {

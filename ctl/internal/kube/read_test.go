@@ -2,6 +2,7 @@ package kube
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"os"
 	"strings"
@@ -63,6 +64,25 @@ func TestVariablesCannotGrowWithoutBound(t *testing.T) {
 	env := "{name: A, value: x}" + strings.Repeat(`, {name: A, value: "$(A)$(A)"}`, 40)
 	if r := convert(t, web("env: ["+env+"]", "")); !strings.Contains(fmt.Sprint(r.Leftovers), "MaxSpecBytes") {
 		t.Errorf("left over: %v", r.Leftovers)
+	}
+}
+
+func TestReferencesCannotRepeatWithoutBound(t *testing.T) {
+	long := strings.Repeat("x", 10_000)
+	for name, text := range map[string]string{
+		"variables": web("env: [{name: A, value: "+long+"}"+strings.Repeat(`, {name: B, value: "$(A)"}`, 200)+"]", ""),
+		"keys": other("ConfigMap", "m", "data: {A: "+long+"}") +
+			web("envFrom: ["+strings.Repeat("{configMapRef: {name: m}}, ", 200)+"]", ""),
+		"mounts": web("volumeMounts: ["+strings.Repeat("{name: e, mountPath: /e}, ", 500)+"]", "volumes: [{name: e}]"),
+	} {
+		m, err := Read([]string{stdin}, strings.NewReader(text), "")
+		if err != nil {
+			t.Fatal(err)
+		}
+		m.budget = 1 << 22
+		if _, err := Convert(m, DefaultData); !errors.Is(err, errTooMuchWork) {
+			t.Errorf("%s: got %v", name, err)
+		}
 	}
 }
 

@@ -61,7 +61,7 @@ func (w *workload) setResources() {
 	}
 	if disk, limit := w.resource("ephemeral-storage", 1); max(disk, limit) > 0 {
 		if s.Disk = mebibytes(max(disk, limit)); limit == 0 {
-			w.pod.get("containers").note("the request of ephemeral-storage is also a limit for a contained task")
+			w.pod.get("containers").leave("the request of ephemeral-storage is also a limit for a contained task")
 		}
 	}
 	s.GPU, _ = w.resource("nvidia.com/gpu", 1)
@@ -101,7 +101,16 @@ func (w *workload) resource(name string, scale int64) (request, limit int64) {
 		request = whole.quantity(scale)
 	}
 	if whole := w.pod.get("resources", "limits", name); whole.exists() {
-		return request, whole.quantity(scale)
+		most := whole.quantity(scale)
+		for _, f := range limited {
+			if f.quantity(scale) < most {
+				f.leave("the programs of a task share one limit, which is the pod's")
+			}
+		}
+		if request == 0 && !w.pod.get("resources", "requests", name).exists() {
+			request = most
+		}
+		return request, most
 	}
 	if len(limited) == len(w.containers) || name == "nvidia.com/gpu" {
 		return request, limit

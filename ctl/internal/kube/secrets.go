@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/lazyregexp"
 	"missingos/srv/dc/policy"
 )
 
@@ -15,6 +16,7 @@ type piece struct {
 	secret  id
 	key     string
 	missing bool // the Secret is not in the manifests, so text is empty
+	binary  bool // it is in the binaryData of a ConfigMap, so it can only be a file
 }
 
 func (p piece) isSecret() bool { return p.secret != id{} }
@@ -46,7 +48,7 @@ func (s secret) value() string {
 }
 
 // content returns the keys of a ConfigMap or a Secret, or nil if the manifests lack it.
-func (w *workload) content(kind, name string) map[string]string {
+func (w *workload) content(kind, name string) map[string]piece {
 	o := w.c.byID[id{kind, w.object.namespace, name}]
 	if o == nil {
 		return nil
@@ -60,19 +62,38 @@ func (w *workload) content(kind, name string) map[string]string {
 		o.get("type").take() // it only says which keys there are
 	}
 	o.get("immutable").take()
-	all := map[string]string{}
-	for _, f := range o.get(encoded).entries() {
+	all := map[string]piece{}
+	for _, f := range validKeys(o.get(encoded)) {
 		if value, err := base64.StdEncoding.DecodeString(f.text()); err != nil {
 			f.leave("is not in base64")
 		} else {
-			all[f.name] = string(value)
+			p := w.piece(kind, name, f.name, string(value))
+			p.binary = kind == "ConfigMap"
+			all[f.name] = p
 		}
 	}
-	for _, f := range o.get(literal).entries() {
-		all[f.name] = f.text()
+	for _, f := range validKeys(o.get(literal)) {
+		all[f.name] = w.piece(kind, name, f.name, f.text())
 	}
 	w.c.contents[o] = all
 	return all
+}
+
+var keyForm = lazyregexp.New(`^[A-Za-z0-9._-]+$`)
+
+// validKeys reports the other keys without their names: a slip such as {password:VALUE} makes a value part of its key.
+func validKeys(f *field) (valid []*field) {
+	for _, item := range f.entries() {
+		if keyForm.MatchString(item.name) {
+			valid = append(valid, item)
+			continue
+		}
+		item.take()
+		r := f.remark("a key may have only letters, digits, dots, dashes and underscores")
+		r.line = item.line
+		f.object.leftovers[r] = true
+	}
+	return valid
 }
 
 // oneKey looks up a key for the reference in ref. That of a Secret need not be in the manifests.
@@ -81,7 +102,8 @@ func (w *workload) oneKey(kind string, ref *field, name, key string) (piece, boo
 	value, has := all[key]
 	switch optional := ref.get("optional").flag(false); {
 	case has:
-		return w.piece(kind, name, key, value), true
+		ref.object.budget.keep(value.text)
+		return value, true
 	case all == nil && optional:
 		ref.note("the optional %s %s is not in the manifests, and is left out", kind, name)
 	case optional:
@@ -102,11 +124,11 @@ func (w *workload) allKeys(kind string, ref *field, name string) map[string]piec
 	} else if content == nil {
 		ref.leave("the %s %s is not in the manifests, so its keys are not known; add it", kind, name)
 	}
-	all := map[string]piece{}
-	for key, value := range content {
-		all[key] = w.piece(kind, name, key, value)
+	for key, p := range content {
+		ref.object.budget.keep(key)
+		ref.object.budget.keep(p.text)
 	}
-	return all
+	return content
 }
 
 // piece makes plain text of an empty key of a Secret, since a secret here cannot be empty.
@@ -146,6 +168,10 @@ func (w *workload) wholeSecret(f *field, name string, keys ...string) string {
 	for i, key := range keys {
 		p, ok := w.oneKey("Secret", f.parent, name, key)
 		if !ok {
+			return ""
+		}
+		if !p.isSecret() {
+			f.leave("the key %s of the Secret %s is empty", key, name)
 			return ""
 		}
 		if i > 0 {

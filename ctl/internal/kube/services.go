@@ -62,10 +62,16 @@ func (s *service) read(f *field) {
 	}
 	if s.headless && w.replicas != 1 {
 		f.get("clusterIP").leave("the name has one address, which leads to any task, and not one for each")
-	} else if !s.headless && f.get("clusterIP").text() != "" {
-		f.get("clusterIP").note("the Service keeps its name, but not this address")
+	} else if address := f.get("clusterIP"); !s.headless && address.text() != "" {
+		const why = "the Service keeps its name, but not this address"
+		if s.get("metadata", "uid").empty() {
+			address.leave(why)
+		} else { // the manifest is from the API server, which gives each Service an address
+			address.note(why)
+		}
 	}
-	f.get("clusterIPs").take() // it repeats clusterIP
+	f.get("allocateLoadBalancerNodePorts").flag(true) // they serve only the cloud's balancer
+	f.get("clusterIPs").take()                        // it repeats clusterIP
 	f.get("type").allow("is no type of a Service with a selector", "ClusterIP", "NodePort", "LoadBalancer")
 	f.get("sessionAffinity").allow("each connection goes to the next task", "None")
 	f.get("internalTrafficPolicy").allow("connections go to the tasks of all nodes", "Cluster")
@@ -141,17 +147,20 @@ func (c *conversion) connect(services []*service) {
 	for _, server := range c.workloads {
 		server.expose()
 	}
+	below := map[id][]*workload{} // those whose pods have names below a Service
+	for _, w := range c.workloads {
+		if key := (id{"Service", w.object.namespace, w.subdomain}); w.spec.Hostname != "" && w.network.served {
+			below[key] = append(below[key], w)
+		}
+	}
 	for _, client := range c.workloads {
 		if client.spec.Network != "private" {
 			continue
 		}
 		for _, s := range services {
 			client.resolve(s, s.Name(), s.backend)
-			for _, w := range c.workloads {
-				below := w.subdomain == s.Name() && w.object.namespace == s.namespace
-				if below && w.spec.Hostname != "" && w.network.served {
-					client.resolve(s, w.spec.Hostname+"."+s.Name(), w)
-				}
+			for _, w := range below[s.id] {
+				client.resolve(s, w.spec.Hostname+"."+s.Name(), w)
 			}
 		}
 		slices.Sort(client.spec.Connect)
@@ -161,6 +170,7 @@ func (c *conversion) connect(services []*service) {
 // resolve gives w the names of a Service, or of a pod below one.
 func (w *workload) resolve(s *service, name string, server *workload) {
 	full := strings.ToLower(name + "." + s.namespace)
+	s.budget.keep(full)
 	hosts := []string{full, full + ".svc", full + ".svc." + clusterDomain}
 	if s.namespace == w.object.namespace {
 		hosts = append(hosts, strings.ToLower(name))

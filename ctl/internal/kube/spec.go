@@ -156,9 +156,11 @@ func (s *spec) text() ([]byte, error) {
 // fits asks jobspec whether a spec may have what set puts into it, and otherwise leaves f over with jobspec's reason.
 // So one odd value does not cost the whole spec, and the rules stay in one place.
 func fits(f *field, set func(*spec)) bool {
+	f.object.budget.spend(trialCost)
 	trial := spec{Name: "trial", Type: "service", Docker: true, Network: "private", Image: "trial"}
 	set(&trial)
-	_, err := trial.text()
+	text, err := trial.text()
+	f.object.budget.spend(byteCost * len(text))
 	if err != nil {
 		f.leave("%v", err)
 	}

@@ -56,6 +56,9 @@ func (w *workload) volume(name string) *field {
 	return nil
 }
 
+// isSource tells whether a field of a volume gives its kind. Without one, the volume is an emptyDir.
+func isSource(f *field) bool { return f.name != "name" && f.exists() }
+
 func (w *workload) setMounts(k *container) {
 	for _, m := range k.mounts() {
 		v := w.volume(m.volume)
@@ -64,9 +67,9 @@ func (w *workload) setMounts(k *container) {
 			w.mountClaim(k, m, c)
 		case v == nil:
 			m.leave("the pod has no such volume")
-		case v.get("emptyDir").exists() || len(v.items) == 1:
+		case v.get("emptyDir").exists() || !slices.ContainsFunc(v.items, isSource):
 			w.mountEmptyDir(k, m, v.get("emptyDir"))
-		case slices.ContainsFunc(v.items, func(f *field) bool { return slices.Contains(projections, f.name) }):
+		case slices.ContainsFunc(projections, func(kind string) bool { return v.get(kind).exists() }):
 			w.mountFiles(k, m, v)
 		case v.get("hostPath").exists():
 			v.get("hostPath").leave("a task sees no files of its node; use a volume in /dc/data, or a local one")
@@ -166,6 +169,7 @@ func (w *workload) mountVolume(k *container, m mount, at string, v volume) {
 		put(&w.spec.Volumes, at, v)
 		return
 	}
+	m.object.budget.spend(entryCost * len(w.spec.Volumes))
 	for _, target := range sortedKeys(w.spec.Volumes) {
 		if has := w.spec.Volumes[target]; has.Source == v.Source && (v.ReadOnly || !has.ReadOnly) {
 			k.program.give(at, target, v.ReadOnly)
@@ -182,6 +186,7 @@ func (w *workload) asideTarget(volume string) string {
 		volume = "volume"
 	}
 	for n, target := 2, path.Join(asideDir, volume); ; n++ {
+		w.object.budget.spend(entryCost + len(w.spec.Scratch))
 		if w.spec.Volumes[target].Source == "" && !slices.Contains(w.spec.Scratch, target) {
 			return target
 		}
@@ -294,6 +299,7 @@ func (w *workload) mountClaim(k *container, m mount, c *claim) {
 	alone := len(c.workloads) == 1 && (w.replicas == 1 || strings.Contains(c.source, "$"))
 	v.Exclusive = (c.onePod || alone) && !v.ReadOnly
 	// Only a whole disk can be mounted, so each subPath is a disk of its own.
+	m.object.budget.spend(entryCost * len(c.subs))
 	parts := partsIn(m.sub, c.subs)
 	for _, rel := range sortedKeys(parts) {
 		if v.Source = c.source; parts[rel] != "." {

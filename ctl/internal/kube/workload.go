@@ -73,7 +73,7 @@ func (w *workload) setController() {
 	case "Pod":
 		w.setBarePod(f)
 	}
-	if w.replicas == 1 && w.podName == "" {
+	if w.replicas == 1 && w.podName == "" && s.Type != "cron" { // each run has another name
 		w.podName = s.Name
 	}
 	if w.endless() {
@@ -98,10 +98,10 @@ func (w *workload) setReplicas(f *field) {
 func (w *workload) setDeploymentStrategy(f *field) {
 	u, strategy := &w.spec.Update, f.get("strategy")
 	u.Deadline = seconds(max(1, f.get("progressDeadlineSeconds").number(defaultProgressDeadline)))
-	f.get("paused").allow("a job cannot hold back its updates", "false")
+	f.get("paused").forbid("a job cannot hold back its updates")
 	if strategy.get("type").text() == "Recreate" {
 		if u.Parallel = w.replicas; w.replicas > 1 {
-			strategy.note("all tasks are replaced at once, but a new one may start before the last old one has ended")
+			strategy.get("type").leave("a new task may start before the last old one has ended")
 		}
 		return
 	}
@@ -165,24 +165,33 @@ func (w *workload) setJob(f *field) {
 		f.get("completions").leave("a job has 1 to %d tasks, of which at least one runs", dc.MaxJobTasks)
 		parallel, w.replicas = 1, 1
 	}
-	s.Type, s.Retries = "batch", min(f.get("backoffLimit").number(defaultBackoffLimit), jobspec.MaxRetries)
+	backoff := f.get("backoffLimit")
+	if s.Type, s.Retries = "batch", backoff.number(defaultBackoffLimit); s.Retries > jobspec.MaxRetries {
+		s.Retries = jobspec.MaxRetries
+		backoff.leave("a task has up to %d retries (MaxRetries)", jobspec.MaxRetries)
+	}
 	if w.replicas > 1 {
 		s.Count, s.Parallel, s.MaxFailures = w.replicas, min(parallel, w.replicas), 1
-		if s.Retries > 0 {
-			f.get("backoffLimit").note("each task has %d retries, and not all tasks together", s.Retries)
+		if why := "each task has %d retries, and not all tasks together"; s.Retries == defaultBackoffLimit {
+			backoff.note(why, s.Retries)
+		} else if s.Retries > 0 {
+			backoff.leave(why, s.Retries)
 		}
 		if !f.get("completions").exists() {
-			f.get("parallelism").note("the job succeeds only if all its tasks do")
+			f.get("parallelism").leave("the job succeeds only if all its tasks do, and not if one does")
 		}
 	}
 	if deadline := f.get("activeDeadlineSeconds"); deadline.number(0) > 0 {
 		s.carry(deadline, func(s *spec) { s.Time = seconds(deadline.number(0)) })
 		if s.Retries > 0 || w.replicas > 1 {
-			deadline.note("it limits each attempt of a task, and not the whole job")
+			deadline.leave("it limits each attempt of a task, and not the whole job")
 		}
 	}
+	labelSelector(f.get("selector")) // a job knows its tasks
+	f.get("manualSelector").take()
+	f.get("podReplacementPolicy").allow("must be Failed or TerminatingOrFailed", "Failed", "TerminatingOrFailed")
 	f.get("completionMode").allow("read DC_INDEX in place of JOB_COMPLETION_INDEX", "NonIndexed")
-	f.get("suspend").allow("a job starts when it is submitted", "false")
+	f.get("suspend").forbid("a job starts when it is submitted")
 	w.pod.get("restartPolicy").allow("must be Never or OnFailure", "Never", "OnFailure")
 }
 
@@ -194,10 +203,10 @@ func (w *workload) setSchedule(f *field) {
 	w.spec.Type, w.spec.Schedule = "cron", schedule
 	const never = "runs never overlap here: one that is due waits for the one before"
 	policy := f.get("concurrencyPolicy")
-	if policy.allow(never, "Forbid"); !policy.exists() {
+	if policy.allow(never, "Forbid", "Allow"); cmp.Or(policy.text(), "Allow") == "Allow" {
 		policy.note(never)
 	}
-	f.get("suspend").allow("the schedule holds once the job is submitted; stop the job to suspend it", "false")
+	f.get("suspend").forbid("the schedule holds once the job is submitted; stop the job to suspend it")
 }
 
 func (w *workload) setBarePod(f *field) {

@@ -45,9 +45,19 @@ func TestNamesDoNotLeadOutOfTheDirectory(t *testing.T) {
 	} {
 		r := convert(t, text)
 		delete(r.files, "web.yaml")
+		delete(r.files, "files/web/v/"+placeholder)
 		if len(r.Leftovers) == 0 || len(r.files)+len(r.secrets) > 0 {
 			t.Errorf("%s gives %v, %v and %v", text, r.Leftovers, r.files, r.secrets)
 		}
+	}
+}
+
+func TestCommandsStopAtAFailure(t *testing.T) {
+	r := convert(t, other("ConfigMap", "m", "data: {f: x}")+
+		web("volumeMounts: [{name: v, mountPath: /v}]", "volumes: [{name: v, configMap: {name: m}}]"))
+	script := "mkdir() { false; }; cp() { :; }\n" + strings.Join(r.Commands("out"), "\n") + "\ntrue"
+	if exec.Command("sh", "-ec", script).Run() == nil {
+		t.Error("the commands go on without the directory")
 	}
 }
 
