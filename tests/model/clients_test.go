@@ -148,7 +148,7 @@ func (w *world) start() []workload {
 		all = append(all, startCoding(w))
 	}
 	all = append(all, startVolume(w), startResidents(w), startMappings(w), startDatasets(w), startExpiry(w))
-	return append(all, startOldFiles(w))
+	return append(all, startOldFiles(w), startPrograms(w))
 }
 
 // note adds a line to the history of a subject.

@@ -11,7 +11,7 @@ import (
 )
 
 // A feature is something that a run may or may not use. Files, rows, expiry, appends, modes, an exclusive volume,
-// long-lived descriptors, cached datasets, old files, SSH and a rolling restart are in every run.
+// long-lived descriptors, cached datasets, old files, sidecars, SSH and a rolling restart are in every run.
 type feature string
 
 const (

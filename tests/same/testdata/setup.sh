@@ -261,6 +261,30 @@ if test -e nodes/.dc/ctl; then # since 0.16
 	eventually test -s svc/web
 	dcctl address add 10.77.0.101/24 --service web
 fi
+if dcctl job plan - <<<'{command: [date], scratch: [/s]}' &>/dev/null; then # since 0.16
+	submit ada <<'END'
+name: prepared
+restart: {delay: 100ms}
+scratch: [/s]
+before: [{name: one, command: 'echo one | tee /s/order'}, {name: two, command: 'echo two >>/s/order'}]
+sidecars: [{name: flaky, command: 'mkdir /s/failed 2>/dev/null && exit 1; touch /s/again; exec sleep infinity'}]
+command: 'until test -e /s/again; do sleep 0.1; done; xargs </s/order'
+END
+	finish prepared
+	prints '^one two$' cat jobs/prepared/tasks/0/stdout
+	prints '^program flaky sidecar stopped 0 1 ' cat jobs/prepared/tasks/0/status
+	# It is ready only if its sidecar finds what before has left, also in the new cluster.
+	dcctl job run --wait - >/dev/null <<'END'
+name: paired
+type: service
+update: {healthy: 1s}
+grace: 1s
+scratch: [/s]
+before: [{name: setup, command: [touch, /s/page]}]
+sidecars: [{name: proxy, command: [sleep, infinity], health: {command: [test, -e, /s/page], interval: 1s}}]
+command: [sleep, infinity]
+END
+fi
 submit ada <<<'{name: store, type: service, command: [sleep, infinity], network: private, ports: {db: 5432},
   accept: [ada/ssh], cpu-limit: 2, memory-limit: 200M, disconnected: keep}'
 submit <<<"{name: holder, type: service, $on_lost_node,
