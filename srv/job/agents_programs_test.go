@@ -42,7 +42,6 @@ func TestATaskHasTheProgramsOfItsLatestAttempt(t *testing.T) {
 			{State: work.Program_RUNNING, Pid: 7},
 			{State: work.Program_RESTARTING, Reason: "first"},
 			{State: work.Program_RESTARTING, Reason: "first"},
-			{State: work.Program_RESTARTING, Restarts: 1, Reason: "first"},
 			{State: work.Program_RUNNING, Pid: 8, Restarts: 1, Reason: "first"},
 			{State: work.Program_RUNNING, Pid: 9, Restarts: 2, Reason: "unseen", Ready: true},
 		} {

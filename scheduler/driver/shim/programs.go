@@ -47,6 +47,7 @@ type supervised struct {
 	current atomic.Pointer[instance]
 
 	// Of a sidecar.
+	restarts int           // is reported with the result of the start that it counts
 	unwell   chan string   // holds the reason for which the daemon wants it restarted
 	stopping chan struct{} // closed when it is to stop
 	graceEnd time.Time     // set before that
@@ -179,7 +180,7 @@ func (v *supervisor) keepRunning(p *supervised, in *instance) {
 		if v.ending.Load() {
 			break
 		}
-		v.update(p, func(state *ProgramState) { state.Restarts++ })
+		p.restarts++
 	}
 	v.ended(p, ProgramStopped, reason)
 }
@@ -249,7 +250,7 @@ func (v *supervisor) start(p *supervised) (*instance, error) {
 
 func (v *supervisor) ended(p *supervised, phase Phase, reason string) {
 	v.update(p, func(state *ProgramState) {
-		*state = ProgramState{Phase: phase, Restarts: state.Restarts, Reason: fmt.Sprintf("%.*s", maxStateReason, reason)}
+		*state = ProgramState{Phase: phase, Reason: fmt.Sprintf("%.*s", maxStateReason, reason)}
 	})
 }
 
@@ -257,6 +258,7 @@ func (v *supervisor) update(p *supervised, change func(*ProgramState)) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	change(&v.states[p.index])
+	v.states[p.index].Restarts = p.restarts
 	v.shim.nudge()
 }
 

@@ -28,14 +28,10 @@ func (j *openJob) notePrograms(t *work.Task, o *work.Outcome) {
 	t.Programs, t.Pid = o.Programs, o.Pid // the command starts after the task's first report
 }
 
-// hasEnded also notices a sidecar that has ended and started again between two reports. Restarts grows just before a
-// sidecar runs again, so between two reports that say RESTARTING it is no sign of another end.
+// hasEnded also notices a sidecar that has ended and started again between two reports.
 func hasEnded(before, now *work.Program) bool {
 	waited, waits := before.GetState() == work.Program_RESTARTING, now.State == work.Program_RESTARTING
-	switch {
-	case waited && waits:
-		return now.Reason != before.Reason
-	case waited || waits:
+	if waited != waits {
 		return waits
 	}
 	return now.Restarts > before.GetRestarts()

@@ -279,6 +279,9 @@ name: paired
 type: service
 update: {healthy: 1s}
 grace: 1s
+network: private
+expose: all
+port-map: {80: 8080}
 scratch: [/s]
 before: [{name: setup, command: [touch, /s/page]}]
 sidecars: [{name: proxy, command: [sleep, infinity], health: {command: [test, -e, /s/page], interval: 1s}}]
