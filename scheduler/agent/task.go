@@ -388,7 +388,7 @@ func (s *steering) steer() {
 		p.Order(shim.Order{Deadline: o.deadline})
 	}
 	for _, sig := range o.as.Signals {
-		if s.commandBegun && sig.Serial > max(s.fence, s.progress.Signal) && (sig.Task == nil || *sig.Task == s.attempt.Task) {
+		if s.begun && sig.Serial > max(s.fence, s.progress.Signal) && (sig.Task == nil || *sig.Task == s.attempt.Task) {
 			s.advance(func(p *driver.Progress) { p.Signal = sig.Serial })
 			p.Order(shim.Order{Signal: int(sig.Number)})
 		}

@@ -135,7 +135,7 @@ func (p *Process) applyFreezerLocked() {
 		f.since = time.Time{}
 	}
 	suspended := stopped || f.debugger != nil
-	if p.timers.Suspend(suspended); p.Time > 0 {
+	if p.timers.Suspend(suspended); p.Time > 0 || len(p.Further) > 0 {
 		p.Order(shim.Order{Suspend: &suspended})
 	}
 }

@@ -180,8 +180,10 @@ func (p *Process) inquire() {
 
 // bury makes sure that nothing runs any more: an end that is none is never reported.
 func (p *Process) bury() bool {
-	if pid := p.PID(); pid > 1 && !p.Sandbox && p.exit.Cause == shim.Lost && len(p.Group.dirs()) == 0 {
-		_ = unix.Kill(-pid, unix.SIGKILL) // all that can be found without a shim; the id of a process group is not reused while it has members
+	for _, pid := range p.firstPIDs() {
+		if pid > 1 && !p.Sandbox && p.exit.Cause == shim.Lost && len(p.Group.dirs()) == 0 {
+			_ = unix.Kill(-pid, unix.SIGKILL) // all that can be found without a shim; the id of a process group is not reused while it has members
+		}
 	}
 	backoff := retry.Backoff{First: time.Millisecond, Max: time.Minute}
 	for !p.Group.destroy() {

@@ -38,6 +38,15 @@ func (p *Process) hearOfPrograms(n *shim.News) {
 	}
 }
 
+// firstPIDs has the first process of the command and of each program, or 0.
+func (p *Process) firstPIDs() []int {
+	pids := []int{p.PID()}
+	for _, state := range cmp.Or(p.exit.Programs, p.programStates.Load(), &shim.ProgramStates{}).Each {
+		pids = append(pids, state.PID)
+	}
+	return pids
+}
+
 // ProgramOf names the program to which a process of the task belongs. It is "" for the command.
 func (p *Process) ProgramOf(pid int) string {
 	states := p.programStates.Load()

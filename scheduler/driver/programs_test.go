@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc/work"
@@ -287,6 +288,61 @@ func TestAProgramHasTheVolumesAtItsOwnPaths(t *testing.T) {
 			r.item("none", "volumes: {}, ", "[ -e /shared/f -o -e /in/f ] || echo nothing"), "cat /shared/f")
 		r.prints(p, "hello\nw| hello\nr| hello\nr| read-only\nnone| nothing\n")
 		r.prints(r.start("", "echo /shared/*"), "/shared/*\n")
+	})
+}
+
+func TestAFileAtAProgramsOwnPathHidesNothingFromTheOthers(t *testing.T) {
+	inVariants(t, func(v variant) bool { return v.name == "sandbox" }, func(r *programsRig) {
+		t := r.newTask("before:\n"+r.item("p", "volumes: {/etc/os-release: /shared}, ", "cat /etc/os-release"),
+			"grep -c ^ID= /etc/os-release")
+		p := r.newProcess(t.Attempt.Name())
+		r.check(os.Mkdir(p.dir, 0o700))
+		r.check(p.prepare(r.Context(), t))
+		// The rig has no /dc, from which a file could come.
+		r.check(os.WriteFile(p.path("file"), []byte("own\n"), 0o644))
+		p.Volumes[0], p.Further[0].Volumes[0].Dir = shim.Volume{Target: "/shared", OnDisk: "file"}, false
+		r.check(writeJSON(p.path(shim.BriefFile), &p.record))
+		r.check(p.spawn())
+		p.Order(shim.Order{Deadline: shim.Now() + patience})
+		r.prints(p, "1\np| own\n")
+	})
+}
+
+func TestAProgramOfAnotherUserReadsTheSecrets(t *testing.T) {
+	inVariants(t, func(v variant) bool { return v.name == "sandbox" }, func(r *programsRig) {
+		t := r.newTask("secrets: [a]\nbefore:\n"+r.item("u", "user: '77', ", "cat /run/secrets/a"), "true")
+		t.ByRoot, t.Secrets = true, map[string][]byte{"a": []byte("value")}
+		r.prints(r.begin(t, 5*patience), "u| value\n")
+	})
+}
+
+func TestNoSidecarStartsWhileItsTaskIsFrozen(t *testing.T) {
+	inVariants(t, func(v variant) bool { return v.name == "bare" }, func(r *programsRig) {
+		p := r.start("sidecars:\n"+r.item("a", "", untilStopped(":")), untilStopped(":"))
+		r.awaitOutput(p, "up\na| up")
+		r.until("started", func() bool { return p.PID() != 0 })
+		p.Freeze(true)
+		// The order follows the one to suspend, so the shim has had that when the sidecar ends.
+		p.Order(shim.Order{Program: "a", Fail: "it is unwell"})
+		r.awaitOutput(p, "it starts again")
+		time.Sleep(200 * time.Millisecond) // twenty times its delay
+		if state := p.ProgramStates().Each[0]; state.Restarts != 0 {
+			r.Errorf("got %+v", state)
+		}
+		p.Freeze(false)
+		r.until("restarted", func() bool { return p.ProgramStates().Each[0].Restarts == 1 })
+	})
+}
+
+func TestTheChildrenOfASidecarEndWithAKilledShim(t *testing.T) {
+	inVariants(t, func(v variant) bool { return v.name == "bare" }, func(r *programsRig) {
+		p := r.start("sidecars:\n"+r.item("a", "", "sleep 1000 & echo up; wait"), "echo up; exec sleep 1000")
+		r.awaitOutput(p, "up\na| up")
+		r.until("started", func() bool { return p.PID() != 0 })
+		pids := p.PIDs()
+		p.killShim()
+		r.wait(p)
+		r.gone(pids...)
 	})
 }
 

@@ -185,6 +185,8 @@ func (p *parser) checkProgram(program *Program) error {
 		return fail("image", "image and volumes need a sandbox: leave out host")
 	case program.Own.User != "" && run.Image != "" && s.Image == "" && !s.OwnUsers:
 		return fail("user", "its image has only the task's user; give the task an image, or own-users: true")
+	case s.Image == "" && (slices.Contains(run.Tmpfs, "/run") || slices.Contains(run.Tmpfs, "/var/run")):
+		return fail("tmpfs", "tmpfs: /run has the sandbox's own files; give the task an image, or leave it out")
 	case !s.Kind.Endless() && run.Health.Wanted():
 		p.warn(own.seen["health"], "%v: health has no effect, since only a service is ready or not", program)
 	}

@@ -100,6 +100,7 @@ func TestAWrongProgramIsRefusedWithItsLine(t *testing.T) {
 		"sidecars: [{name: a, command: a, volumes: {/proc/x: /y}}]":        "which the sandbox provides",
 		"sidecars: [{name: a, image: a, user: nginx}]":                     "own-users: true",
 		"host: true\nsidecars: [{name: a, image: a}]":                      "need a sandbox",
+		"sidecars: [{name: a, image: a, tmpfs: [/run]}]":                   "give the task an image",
 		"host: true\nscratch: [/a]":                                        "scratch needs a sandbox",
 		"scratch: [a]":                                                     "absolute path",
 		"scratch: [/run]":                                                  "which the sandbox provides",

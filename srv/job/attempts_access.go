@@ -89,8 +89,9 @@ func (s *Attempts) checkWidening(p dc.Principal, t *driver.Task) error {
 	case t.IsWorkspace() && p.Job != "": // the caller may be a login with a restricted key
 		return dc.Errorf(dc.Denied, "", "", "the task is a workspace, so no other job or login by SSH may enter it")
 	}
-	if t.Spec.User != "" && t.ByRoot && (p.Job != "" || v.Worker) {
-		return dc.Errorf(dc.Denied, "", "", "the task runs as the user %s, which its caller may not", t.Spec.User)
+	if namesOtherUser(t.ByRoot, t.Spec) && (p.Job != "" || v.Worker) {
+		return dc.Errorf(dc.Denied, "", "", "the task runs as the user %s, which its caller may not",
+			cmp.Or(t.Spec.User, "of one of its programs"))
 	}
 	for _, name := range lineage(p) {
 		if rules.NamesJob(name) && !slices.Contains(lineage(target), name) {

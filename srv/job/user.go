@@ -41,6 +41,11 @@ func (c *Config) byRoot(p dc.Principal, spec *jobspec.Spec) bool {
 	return c.mayBeAnybody(p) && checkOwnUser(p, spec) != nil
 }
 
+// namesOtherUser tells whether a version needs the right to name any user. One with programs is by root only for that.
+func namesOtherUser(byRoot bool, spec *jobspec.Spec) bool {
+	return byRoot && (spec.User != "" || len(spec.Programs) > 0)
+}
+
 func (c *Config) checkUser(p dc.Principal, spec *jobspec.Spec) error {
 	if spec.Image != "" || c.mayBeAnybody(p) { // the users of an image are not those of /dc
 		return nil

@@ -90,3 +90,23 @@ func TestOnlyRootGetsTheLocalVolumeOfAnotherUser(t *testing.T) {
 		want(c.t, "a task's job with that", use(roots, ""), "")
 	})
 }
+
+func TestAProgramsUserNeedsTheSameRightAsATasks(t *testing.T) {
+	simulate(t, 1, func(c *cluster) {
+		const asOther = `side sidecars='{name: a, command: a, user: "70"}'`
+		c.policy(true, "")
+		roots := c.run(admin, "roots")
+		want(c.t, "a user", c.try(login(54321), asOther), "sidecar a: user: 70 is not your uid")
+		want(c.t, "a task of root", c.try(roots, asOther), "not your uid")
+		want(c.t, "a user's own uid", c.try(login(70), "own"+asOther), "")
+		c.run(admin, asOther)
+		s := &job.Attempts{Kept: kept{c.nodes[0]}, Auth: &c.auth}
+		_, err := s.AdmitDebugger(headerOf(roots), c.process("side/0").task.Attempt)
+		want(c.t, "a debugger of a task", err, "runs as the user of one of its programs")
+
+		lost := map[uint32][]policy.Withdrawal{admin.Via.Subject: {{Serial: 5, Right: policy.RightHost}}}
+		c.auth.set(func() { c.auth.rules = c.auth.rules.WithWithdrawals(lost) })
+		c.run(login(2000), "later")
+		c.within(time.Minute, "it ends", func() bool { return c.job("side").Ended() })
+	})
+}

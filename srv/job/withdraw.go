@@ -26,7 +26,7 @@ func submissionOf(owner *work.Owner, v *work.Version, spec *jobspec.Spec) policy
 	d := v.Delegation.OrOwner(owner)
 	return policy.Submission{
 		Subject: d.Subject, Serial: d.Withdrawal, Contained: d.Contained,
-		Host: spec.Host, OtherUser: v.ByRoot && spec.User != "",
+		Host: spec.Host, OtherUser: namesOtherUser(v.ByRoot, spec),
 		UID: owner.GetUid(), GIDs: append([]uint32{owner.GetGid()}, owner.GetGroups()...),
 	}
 }

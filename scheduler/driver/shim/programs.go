@@ -36,6 +36,7 @@ type supervisor struct {
 
 	mu     sync.Mutex
 	states []ProgramState
+	thawed chan struct{} // nil unless the task is frozen
 }
 
 // supervised is a Program with what lasts from one of its runs to the next.
@@ -43,6 +44,7 @@ type supervised struct {
 	*Program
 	index   int
 	points  []string // of Volumes, in a sandbox without an image
+	covered []string // those of them at which the other programs keep a file of the host
 	mounts  int      // the namespace that has those, or 0
 	current atomic.Pointer[instance]
 
@@ -80,7 +82,7 @@ func (v *supervisor) live() Exit {
 	var sidecars []*supervised
 	defer func() { v.stopSidecars(sidecars) }()
 	for _, p := range v.programs {
-		if v.cancelled() {
+		if v.awaitThaw(v.stopping); v.cancelled() {
 			return Exit{Code: 128 + int(unix.SIGKILL)}
 		}
 		in, err := v.start(p)
@@ -103,13 +105,42 @@ func (v *supervisor) live() Exit {
 		v.ended(p, ProgramSucceeded, "")
 		in.removeChanges()
 	}
-	if v.cancelled() {
+	if v.awaitThaw(v.stopping); v.cancelled() {
 		return Exit{Code: 128 + int(unix.SIGKILL)}
 	}
 	return named("command", v.runCommand())
 }
 
 func (v *supervisor) cancelled() bool { return chans.Closed(v.stopping) || v.shim.forker.closed.Load() }
+
+// suspend notes whether the task is frozen. v may be nil.
+func (v *supervisor) suspend(frozen bool) {
+	if v == nil {
+		return
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if frozen && v.thawed == nil {
+		v.thawed = make(chan struct{})
+	} else if !frozen && v.thawed != nil {
+		close(v.thawed)
+		v.thawed = nil
+	}
+}
+
+// awaitThaw comes before each start. A fork into a frozen cgroup would hold up debuggers, and without a cgroup the new
+// program would run.
+func (v *supervisor) awaitThaw(stopping <-chan struct{}) {
+	v.mu.Lock()
+	thawed := v.thawed
+	v.mu.Unlock()
+	if thawed != nil {
+		select {
+		case <-thawed:
+		case <-stopping:
+		}
+	}
+}
 
 func named(title string, exit Exit) Exit {
 	if exit.Reason != "" {
@@ -177,7 +208,7 @@ func (v *supervisor) keepRunning(p *supervised, in *instance) {
 		case <-p.stopping:
 		case <-time.After(delay):
 		}
-		if v.ending.Load() {
+		if v.awaitThaw(p.stopping); v.ending.Load() {
 			break
 		}
 		p.restarts++

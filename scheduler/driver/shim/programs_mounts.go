@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path"
 	"slices"
 	"strconv"
 
@@ -62,11 +63,34 @@ func (b *builder) programPoints(s *shim) (all []string) {
 	for _, p := range s.supervisor.programs {
 		if p.rearranges() && b.err == nil {
 			p.points, b.err = ResolveTargets(root, p.Volumes)
-			b.makePoints(s, p.points, p.Volumes)
+			for i, point := range p.points {
+				if s.tempOf(point) == "" {
+					b.do("make a mount point for", point, func() error { return p.makePoint(point, p.Volumes[i].Dir) })
+				}
+			}
 			all = append(all, p.points...)
 		}
 	}
 	return all
+}
+
+// makePoint puts an empty file in the place of an existing one, so the original is mounted on that again.
+func (p *supervised) makePoint(point string, isDir bool) error {
+	original, err := openInRoot(point, unix.O_PATH)
+	if err != nil {
+		return makePoint(point, isDir)
+	}
+	defer unix.Close(original)
+	if isDir || path.Dir(point) == "/" || within(point, "/run") { // it can serve as it is
+		return nil
+	}
+	mount, err := unix.OpenTree(original, "", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_EMPTY_PATH)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(mount)
+	p.covered = append(p.covered, point)
+	return cmp.Or(makePoint(point, false), attachInRoot(mount, 0, &unix.MountAttr{}, point))
 }
 
 // programTempPoints makes those of the points that are in temporary directories, before a volume covers one.
@@ -118,7 +142,7 @@ func (s *shim) rearrange(p *supervised) error {
 	}
 	b.do("unshare", "the mounts", func() error { return unix.Unshare(unix.CLONE_FS | unix.CLONE_NEWNS) })
 	b.mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, "") // automounts are shared
-	for _, point := range s.points {
+	for _, point := range slices.Concat(s.points, p.covered) {
 		b.do("unmount", point, func() error { return unix.Unmount(point, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW) })
 	}
 	for i, point := range p.points {

@@ -125,7 +125,7 @@ type Order struct {
 	KeepFor    time.Duration `json:",omitempty"` // replaces Brief.KeepFor until the next daemon connects
 	Fail       string        `json:",omitempty"` // stop it, as having failed for this
 	Signal     int           `json:",omitempty"`
-	Suspend    *bool         `json:",omitempty"` // whether the time limit stands still
+	Suspend    *bool         `json:",omitempty"` // whether the time limit stands still, and no program is started
 	Tied       *bool         `json:",omitempty"` // whether it must die with this connection
 	Exec       []string      `json:",omitempty"` // with three descriptors; answered by an Exit
 	Session    *Session      `json:",omitempty"` // only if News.Sessions

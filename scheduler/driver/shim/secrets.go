@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 
 	"golang.org/x/sys/unix"
 )
@@ -14,7 +15,8 @@ func (b *builder) secrets(s *shim) {
 	var values map[string][]byte
 	b.do("read", "its secrets", func() error { return takeMemoryFile(secretsFD, &values) })
 	readers := os.FileMode(0o700)
-	if s.HasRange() { // all users of the image
+	otherUser := slices.ContainsFunc(s.Further, func(p Program) bool { return p.UID != s.UID })
+	if s.HasRange() || otherUser { // all users of the image, or of the programs
 		readers = 0o777
 	}
 	b.mount("secrets", dir, "ramfs", flags, fmt.Sprintf("mode=%o", 0o555&readers))

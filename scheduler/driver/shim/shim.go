@@ -204,7 +204,7 @@ func (s *shim) meet(c *Conn) {
 }
 
 func (s *shim) checkLease() {
-	if s.deadline != 0 && Now() >= s.deadline && (s.KeepFor == 0 || s.pid == 0) {
+	if s.deadline != 0 && Now() >= s.deadline && (s.KeepFor == 0 || !s.running.Load()) {
 		s.kill(Lost, "its node's lease ended")
 		s.abortDisks()
 	}
@@ -234,6 +234,7 @@ func (s *shim) obey(o Order) {
 	case o.Suspend != nil:
 		s.limit.suspend(*o.Suspend)
 		s.warning.suspend(*o.Suspend)
+		s.supervisor.suspend(*o.Suspend)
 	case o.Tied != nil:
 		s.tied = *o.Tied
 	case o.Signal > 0 && s.pid != 0 && !chans.Closed(s.command.hangUp):

@@ -164,7 +164,9 @@ func (s *shim) onHost(pid int) int64 {
 		return int64(pid)
 	}
 	fd, err := unix.PidfdOpen(pid, 0)
-	if err != nil {
+	if err == unix.ESRCH { // with a supervisor it may have been reaped already
+		return 0
+	} else if err != nil {
 		return int64(pid)
 	}
 	defer unix.Close(fd)

@@ -104,16 +104,12 @@ func (b *builder) mountPoints(s *shim) (points []string) {
 	} else if b.err == nil {
 		points, b.err = ResolveTargets(root, s.Volumes)
 	}
-	b.makePoints(s, points, s.Volumes)
-	return points
-}
-
-func (b *builder) makePoints(s *shim, points []string, volumes []Volume) {
 	for i, point := range points {
 		if s.tempOf(point) == "" {
-			b.do("make a mount point for", volumes[i].Target, func() error { return makePoint(point, volumes[i].Dir) })
+			b.do("make a mount point for", s.Volumes[i].Target, func() error { return makePoint(point, s.Volumes[i].Dir) })
 		}
 	}
+	return points
 }
 
 // volumes mounts them, once the sandbox has its tree and its /tmp.

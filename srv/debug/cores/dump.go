@@ -12,6 +12,7 @@ import (
 	"missingos/scheduler/driver"
 	"missingos/scheduler/driver/inspect"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/debug/cores/corespb"
 	"missingos/srv/tree"
 )
@@ -46,7 +47,7 @@ func (s *Server) Dump(ctx context.Context, r *corespb.DumpRequest) (*corespb.Dum
 	reply := &corespb.DumpReply{}
 	var dumps []*dump
 	for _, t := range tasks {
-		if index := t.Task().Attempt.Task; t.PID() != 0 && (r.Task == nil || *r.Task == index) {
+		if index := t.Task().Attempt.Task; chans.Closed(t.Started()) && (r.Task == nil || *r.Task == index) {
 			d, err := s.enqueue(t)
 			if err != nil {
 				return nil, err

@@ -4,6 +4,7 @@ import (
 	"missingos/fs/metricsfs"
 	"missingos/fs/synth"
 	"missingos/scheduler/driver"
+	"missingos/srv/dc/chans"
 	"missingos/srv/metrics"
 	"missingos/srv/pki"
 	"missingos/srv/tree"
@@ -47,7 +48,7 @@ func (b *set) metricsTree() tree.Tree {
 func (b *set) measuredTasks() (tasks []metrics.Task) {
 	for _, p := range b.tasks.Running() {
 		t := p.Task()
-		if p.PID() == 0 {
+		if !chans.Closed(p.Started()) {
 			continue
 		}
 		task := metrics.Task{Job: t.Job, Index: t.Attempt.Task, Fence: t.Fence, Adopted: p.Adopted(), Usage: p.Usage}
