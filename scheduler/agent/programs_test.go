@@ -49,12 +49,14 @@ func followSidecar(t *testing.T, adopted bool, test func(*withSidecar, func(...s
 	synctest.Test(t, func(t *testing.T) {
 		spec, err := jobspec.Parse([]byte(`{type: service, preemptible: true, command: a,
 			before: {name: migrate, command: b}, sidecars: {name: proxy, command: c,
-			health: {command: [ready], interval: 1s, failures: 1}, live: {command: [alive], interval: 1s, failures: 1}}}`))
+			health: {command: [ready], interval: 1s, failures: 1},
+			live: {command: [alive], interval: 1s, failures: 1}}}`))
 		if err != nil {
 			t.Fatal(err)
 		}
 		p, a := &withSidecar{task: &driver.Task{Spec: spec}, orders: make(chan shim.Order, 9)}, &Agent{}
-		s := &steering{task: &task{agent: a, attempt: &work.Attempt{}, process: p, order: order{as: &work.Assignment{}}}}
+		s := &steering{task: &task{agent: a, attempt: &work.Attempt{}, process: p}}
+		s.order.as = &work.Assignment{}
 		ctx, stop := context.WithCancel(t.Context())
 		var checks sync.WaitGroup
 		defer checks.Wait()

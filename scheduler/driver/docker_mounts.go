@@ -42,7 +42,8 @@ func (p *Process) dockerMounts(plain []specs.Mount, imageRoot string, data fs.FS
 	}
 	for i := range p.Volumes {
 		v, want := &p.Volumes[i], jobspec.Volume{NoCopy: true} // scratch, and the volumes of a program
-		if at := slices.IndexFunc(s.Volumes, func(want jobspec.Volume) bool { return want.Target == v.Target }); at >= 0 {
+		at := slices.IndexFunc(s.Volumes, func(want jobspec.Volume) bool { return want.Target == v.Target })
+		if at >= 0 {
 			want = s.Volumes[at]
 		}
 		if slices.ContainsFunc(asked, func(m specs.Mount) bool { return m.Destination == targets[v.Target] }) {

@@ -130,8 +130,8 @@ func (p *Process) addOOMToExit() {
 		return
 	}
 	switch reason := p.oomReason("it"); {
-	case p.Task().Spec.FailsOnOOM() && e.Cause == shim.Failed && strings.HasSuffix(e.Reason, ": "+reason): // in a program of before
-		e.Code = 128 + int(unix.SIGKILL)
+	case p.Task().Spec.FailsOnOOM() && e.Cause == shim.Failed && strings.HasSuffix(e.Reason, ": "+reason):
+		e.Code = 128 + int(unix.SIGKILL) // the shim has named a program of before
 	case p.Task().Spec.FailsOnOOM() && (e.Cause == shim.Itself || e.Reason == reason):
 		// The status of the first process would depend on whether the stop signal came in time.
 		e.Code, e.Cause, e.Reason = 128+int(unix.SIGKILL), shim.Failed, reason

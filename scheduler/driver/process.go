@@ -182,7 +182,9 @@ func (p *Process) inquire() {
 func (p *Process) bury() bool {
 	for _, pid := range p.firstPIDs() {
 		if pid > 1 && !p.Sandbox && p.exit.Cause == shim.Lost && len(p.Group.dirs()) == 0 {
-			_ = unix.Kill(-pid, unix.SIGKILL) // all that can be found without a shim; the id of a process group is not reused while it has members
+			// That is all that can be found without a shim. The id of a process group is not reused while it has
+			// members.
+			_ = unix.Kill(-pid, unix.SIGKILL)
 		}
 	}
 	backoff := retry.Backoff{First: time.Millisecond, Max: time.Minute}

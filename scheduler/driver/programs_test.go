@@ -82,7 +82,8 @@ func (r *programsRig) newTask(keys, line string) *Task {
 	if r.sandbox {
 		keys += "scratch: [/shared]\n"
 	}
-	t := r.rig.task(fmt.Sprintf("%s%srestart: {delay: 10ms}\ncommand: [/bin/bash, -c, %q]\n", r.variant.task, keys, line))
+	keys += fmt.Sprintf("restart: {delay: 10ms}\ncommand: [/bin/bash, -c, %q]\n", line)
+	t := r.rig.task(r.variant.task + keys)
 	t.Env["S"], t.Format013, t.Contained = r.shared, true, r.variant.contained
 	if r.owner != 0 {
 		t.Owner = &work.Owner{Uid: r.owner, Gid: r.owner}
@@ -178,7 +179,8 @@ func TestASidecarStartsAgainWithoutWhatItHasLeft(t *testing.T) {
 		// The second process leaves its session too where the task has a sandbox.
 		leave := map[bool]string{true: "setsid", false: ""}[r.sandbox]
 		p := r.start("sidecars:\n"+r.item("flaky", "",
-			"[ -e /mark ] && echo stale image; [ -e /bin/ls ] || echo > /mark; echo >> $S/runs; mapfile runs < $S/runs; "+
+			"[ -e /mark ] && echo stale image; [ -e /bin/ls ] || echo > /mark; "+
+				"echo >> $S/runs; mapfile runs < $S/runs; "+
 				"if [ ${#runs[@]} -lt 3 ]; then ("+leave+" sleep 1001 &); exit 0; fi; "+untilStopped(":")),
 			"exec sleep 1000")
 		r.awaitOutput(p, "flaky| up", "flaky| [exit status 0; it starts again in 20ms]")
@@ -215,7 +217,7 @@ func TestAStopReachesTheSidecarsAfterTheCommand(t *testing.T) {
 			r.Errorf("got %q", output(p))
 		}
 
-		p = r.start("before:\n"+r.item("migrate", "", strings.Replace(untilStopped("echo undone"), "7", "0", 1)), "echo no")
+		p = r.start("before:\n"+r.item("migrate", "", untilStopped("echo undone; exit 0")), "echo no")
 		r.awaitOutput(p, "migrate| up")
 		p.Order(shim.Order{Fail: "too slow"})
 		r.ends(p, 0, shim.Failed, "before migrate: too slow")
@@ -256,7 +258,9 @@ func TestProgramsGoOnWithoutADaemon(t *testing.T) {
 		}
 		adopted := r.restart(func() {
 			r.check(exec.Command("kill", "-USR1", fmt.Sprint(p.ProgramStates().Each[0].PID)).Run())
-			r.until("started", func() bool { return strings.HasPrefix(output(p), "up") && strings.Contains(output(p), "a| up") })
+			r.until("started", func() bool {
+				return strings.HasPrefix(output(p), "up") && strings.Contains(output(p), "a| up")
+			})
 		})
 		if len(adopted) != 1 {
 			r.Fatalf("%d tasks were taken over", len(adopted))
@@ -367,7 +371,8 @@ func TestAProgramIsNotRootInTheSandboxOfAnotherUser(t *testing.T) {
 	inVariants(t, func(v variant) bool { return v.name == "sandbox" }, func(r *programsRig) {
 		t := r.newTask("user: '77'\nbefore:\n"+r.item("u", "user: root, ", "true"), "true")
 		t.ByRoot = true
-		if _, err := r.Start(r.Context(), t); !strings.Contains(fmt.Sprint(err), "before u: user: a program can be root") {
+		_, err := r.Start(r.Context(), t)
+		if !strings.Contains(fmt.Sprint(err), "before u: user: a program can be root") {
 			r.Errorf("got %v", err)
 		}
 	})
@@ -415,7 +420,8 @@ func TestALongLineOfAProgramIsBrokenAndLosesNothing(t *testing.T) {
 		p := r.start("before:\n"+r.item("p", "", "printf %0100000d 0; echo; echo end"), "true")
 		r.wait(p)
 		got, _, _, _ := p.Output(1, 0, 1<<20)
-		if want := "p| " + strings.Repeat("0", 65536) + "\np| " + strings.Repeat("0", 34464) + "\np| end\n"; string(got) != want {
+		want := "p| " + strings.Repeat("0", 65536) + "\np| " + strings.Repeat("0", 34464) + "\np| end\n"
+		if string(got) != want {
 			r.Errorf("got %d bytes in %d lines", len(got), strings.Count(string(got), "\n"))
 		}
 	})

@@ -44,7 +44,10 @@ func (s *Spec) keys() []key {
 		{"volumes", s.volumes(), "by path in the task: {source: /dc/data/PATH} or {local: NAME}, read-only, " +
 			"exclusive, disk, no-copy"},
 		{"scratch", s.scratch(), "directories that are empty at each attempt, for all programs of a task"},
-		{"before", s.programs(false), "programs that run in order, each to success, before the sidecars and the command"},
+		{
+			"before", s.programs(false),
+			"programs that run in order, each to success, before the sidecars and the command",
+		},
 		{"sidecars", s.programs(true), "programs that run beside the command, and again if they end"},
 		{"ports", portList(&s.Ports), "NAME: NUMBER, 0 for any; the task finds it in PORT_NAME"},
 		{"metrics", s.metrics(), "what is scraped into /dc/metrics: a port's name for its /metrics, or {port, path}"},
@@ -123,7 +126,10 @@ func (c *Check) keys(section, then string) []key {
 		{section + ".http", text(&c.HTTP, checkURLPath), "a path that must answer with a status below 400"},
 		{section + ".port", text(&c.Port, checkPortName), "the port for the http check; by default the first"},
 		{section + ".tcp", text(&c.TCP, checkPortName), "the name of a port that must take connections"},
-		{section + ".grpc", text(&c.GRPC, checkPortName), "the name of a port whose gRPC health service must be serving"},
+		{
+			section + ".grpc", text(&c.GRPC, checkPortName),
+			"the name of a port whose gRPC health service must be serving",
+		},
 		{section + ".command", command(&c.Command), "a command that must succeed inside the task"},
 		{section + ".interval", duration(&c.Interval, 100*time.Millisecond), "the time between checks"},
 		{section + ".timeout", duration(&c.Timeout, 10*time.Millisecond), "the time one check may take"},

@@ -60,7 +60,8 @@ func (s *Spec) ProgramSpec(p *Program) *Spec {
 	d.NoNewPrivileges = d.NoNewPrivileges || own.Docker.NoNewPrivileges
 	d.Groups, d.CapDrop = union(d.Groups, own.Docker.Groups), union(d.CapDrop, own.Docker.CapDrop)
 	d.TmpfsOptions = merged(d.TmpfsOptions, own.Docker.TmpfsOptions)
-	d.SecretEnv, d.SecretPaths = merged(d.SecretEnv, own.Docker.SecretEnv), merged(d.SecretPaths, own.Docker.SecretPaths)
+	d.SecretEnv = merged(d.SecretEnv, own.Docker.SecretEnv)
+	d.SecretPaths = merged(d.SecretPaths, own.Docker.SecretPaths)
 	maps.DeleteFunc(d.SecretEnv, func(name, _ string) bool { _, set := own.Env[name]; return set })
 	return &run
 }

@@ -35,7 +35,8 @@ func (p *Program) keys() []key {
 		{"volumes", p.volumes(), "PATH: TARGET[:ro], the only volumes and scratch directories that it has, and where"},
 	}
 	for _, k := range p.Own.keys() {
-		isCheck := strings.HasPrefix(k.name, "health.") && k.name != "health.disable" || strings.HasPrefix(k.name, "live.")
+		section, _, _ := strings.Cut(k.name, ".")
+		isCheck := (section == "health" || section == "live") && k.name != "health.disable"
 		if slices.Contains(programKeys, k.name) || isCheck && p.Sidecar {
 			all = append(all, k)
 		}
@@ -105,7 +106,8 @@ func (p *parser) setPrograms(k *key, v *yaml.Node) error {
 	}
 	for _, item := range items {
 		if item.Kind != yaml.MappingNode {
-			return refuse(place(item), "%s: want a list of programs, such as [{name: proxy, command: [./proxy]}]", k.name)
+			return refuse(place(item), "%s: want a list of programs, such as [{name: proxy, command: [./proxy]}]",
+				k.name)
 		}
 		if err := p.addProgram(k.name, item); err != nil {
 			return err
@@ -131,7 +133,8 @@ func (p *parser) addProgram(keyName string, item *yaml.Node) error {
 	case s.Program(program.Name) != nil:
 		return refuse(own.seen["name"], "%s: two programs are named %s", keyName, program.Name)
 	case len(s.Programs) == dc.MaxPrograms:
-		return refuse(place(item), "%s: more than %d programs in before and sidecars (MaxPrograms)", keyName, dc.MaxPrograms)
+		return refuse(place(item), "%s: more than %d programs in before and sidecars (MaxPrograms)",
+			keyName, dc.MaxPrograms)
 	}
 	if _, said := own.seen["volumes"]; said && program.Volumes == nil {
 		program.Volumes = []ProgramVolume{}

@@ -210,10 +210,12 @@ func TestTheQueueCheckerBites(t *testing.T) {
 		"skipped":   func(h *QueueHistory) { h.Deliveries[1].Verb = "" },
 		"overtook":  func(h *QueueHistory) { h.Deliveries[1].Said = 1000 },
 		"shared":    func(h *QueueHistory) { h.Deliveries = append(h.Deliveries, h.Deliveries[1]) },
-		"shared: ":  func(h *QueueHistory) { h.Deliveries[0].Count = 2 },                              // a reader that has died did count
-		"<nil":      func(h *QueueHistory) { h.Deliveries[0].Count, h.Deliveries[0].Verb = 2, "ack" }, // too late to count
 		"revived":   func(h *QueueHistory) { h.Deliveries[0].Verb, h.Deliveries[0].Confirmed = "ack", true },
 		"early":     func(h *QueueHistory) { h.Visibility = 11 },
+
+		// A count may repeat after an answer that came too late, but not after a reader that has died.
+		"<nil":     func(h *QueueHistory) { h.Deliveries[0].Count, h.Deliveries[0].Verb = 2, "ack" },
+		"shared: ": func(h *QueueHistory) { h.Deliveries[0].Count = 2 },
 	} {
 		h := &QueueHistory{Visibility: 10, Published: []int{18}, Deliveries: []Delivery{{Count: 1}}}
 		for n := range 18 {

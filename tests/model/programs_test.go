@@ -13,8 +13,8 @@ import (
 )
 
 // programsJob has its programs write their names to a file in scratch. Its sidecar fails once in each attempt, and then
-// keeps copying that file to a log. So each line shows that the sidecar was started again, and what its attempt has run.
-// MARK tells its shells from those of other clusters.
+// keeps copying that file to a log. So each line shows that the sidecar was started again, and what its attempt has
+// run. MARK tells its shells from those of other clusters.
 const programsJob = `name: programs
 type: service
 count: 2
@@ -62,7 +62,10 @@ func startPrograms(w *world) workload {
 			w.fail("programs", errors.New("the job runs, and none of its processes is found"))
 		}
 		w.await("programs", func() error { return writeFile(w.mount(1)+"/jobs/programs/ctl", 0, "stop\n") })
-		w.await("programs", func() error { _, err := unpolled.ReadFile(w.mount(1) + "/jobs/programs/wait"); return err })
+		w.await("programs", func() error {
+			_, err := unpolled.ReadFile(w.mount(1) + "/jobs/programs/wait")
+			return err
+		})
 		w.await("programs", func() error {
 			if left := processesWith(mark); len(left) > 0 {
 				return fmt.Errorf("the job has ended, and %v are left: %w", left, errNotYet)

@@ -33,7 +33,8 @@ type debuggerEntry struct {
 }
 
 func (in *instance) spawnDebugger(r *Session, stdio, cgroups []int) (child, error) {
-	if in.twoStages() && len(in.shim.Volumes) > 0 { // nsenter runs as the host's root, and a volume could replace what it loads
+	// nsenter runs as the host's root, and a volume could replace what it loads.
+	if in.twoStages() && len(in.shim.Volumes) > 0 {
 		return child{}, errors.New("a contained task of root that has volumes needs an image to be debugged")
 	}
 	e, err := MemoryFile(debuggerEntry{

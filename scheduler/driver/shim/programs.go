@@ -275,7 +275,9 @@ func (v *supervisor) start(p *supervised) (*instance, error) {
 		return in, err
 	}
 	pid := int(v.shim.onHost(in.pid()))
-	v.update(p, func(state *ProgramState) { state.Phase, state.PID, state.Namespace = ProgramRunning, pid, in.namespace })
+	v.update(p, func(state *ProgramState) {
+		state.Phase, state.PID, state.Namespace = ProgramRunning, pid, in.namespace
+	})
 	return in, nil
 }
 

@@ -57,7 +57,8 @@ func (f *forker) findInRoot(name string) (string, error) {
 		return "", err
 	}
 	defer unix.Close(top)
-	how := &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS}
+	const resolve = unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS
+	how := &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: resolve}
 	for _, path := range candidates(name, f.brief.Env) {
 		if path == name {
 			return name, nil

@@ -210,7 +210,10 @@ func (in *instance) mountContainer() error {
 	b.do("remove", "the runtime's state", func() error {
 		return errors.Join(os.RemoveAll(in.bundle+"/state"), os.RemoveAll(in.bundle+"/log"))
 	})
-	b.do("open", layersInSite, func() (err error) { in.layers, err = os.OpenRoot(in.bundle + layersInSite); return err })
+	b.do("open", layersInSite, func() (err error) {
+		in.layers, err = os.OpenRoot(in.bundle + layersInSite)
+		return err
+	})
 	in.changes = rand.Text()
 	layers := in.bundle + layersInSite + "/" + in.changes
 	b.mkdir(0o755, layers)

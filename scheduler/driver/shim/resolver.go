@@ -23,7 +23,8 @@ const (
 // takes the mounts on it away (mount_namespaces(7)), and a private network is of no use without its resolver, nor
 // a login without its account.
 func (b *Brief) ownsEtc() bool {
-	ownMounts := slices.ContainsFunc(b.Further, func(p Program) bool { return p.rearranges() }) // keepCovers misses those
+	// keepCovers does not reach a program that has mounts of its own.
+	ownMounts := slices.ContainsFunc(b.Further, func(p Program) bool { return p.rearranges() })
 	return b.PrivateNetwork && b.Resolver != nil || len(b.Etc) > 0 || ownMounts
 }
 

@@ -55,7 +55,8 @@ func (in *instance) prepareRoot() error {
 	b := &builder{}
 	if in.Docker != nil {
 		for _, m := range in.Docker.MountPoints {
-			b.do(fmt.Sprintf("chmod %o", m.Mode), m.Dir, func() error { return unix.Chmod(in.imageRoot()+m.Dir, m.Mode) })
+			dir := in.imageRoot() + m.Dir
+			b.do(fmt.Sprintf("chmod %o", m.Mode), m.Dir, func() error { return unix.Chmod(dir, m.Mode) })
 		}
 	}
 	return b.err

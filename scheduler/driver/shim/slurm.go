@@ -92,7 +92,8 @@ func (s *shim) warn() {
 	}
 	go func() {
 		if null, err := unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0); err == nil {
-			_, _ = s.command.spawn(&Session{Command: s.Slurm.WarnCommand}, []int{null, null, null}) // the task may be ending
+			// The task may be ending.
+			_, _ = s.command.spawn(&Session{Command: s.Slurm.WarnCommand}, []int{null, null, null})
 			_ = unix.Close(null)
 		}
 	}()

@@ -218,7 +218,8 @@ func cloneWritable(dir string) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	if err = unix.MountSetattr(fd, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_clr: unix.MOUNT_ATTR_RDONLY}); err != nil {
+	err = unix.MountSetattr(fd, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_clr: unix.MOUNT_ATTR_RDONLY})
+	if err != nil {
 		_ = unix.Close(fd)
 	}
 	return fd, err

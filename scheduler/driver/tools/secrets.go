@@ -30,7 +30,7 @@ func executeWithSecrets(args []string) (status int, _ error) {
 			return cannotStart, fmt.Errorf("secret-env: %s: %w", name, err)
 		}
 		if os.Setenv(name, string(value)) != nil {
-			return cannotStart, fmt.Errorf("secret-env: %s: the secret has a NUL byte, which a variable cannot hold", name)
+			return cannotStart, fmt.Errorf("secret-env: %s: a variable cannot hold the secret's NUL byte", name)
 		}
 	}
 	return execute(args[end+1:])
