@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"missingos/scheduler/jobspec"
+	"missingos/srv/dc/units"
 	"missingos/srv/dc/work"
 )
 
@@ -106,7 +107,7 @@ func union(a, b []string) []string {
 
 func graceOf(s *spec) time.Duration {
 	const dockers = "10s" // and that of a spec
-	d, _ := time.ParseDuration(cmp.Or(s.Grace, dockers))
+	d, _ := units.ParseDuration(cmp.Or(s.Grace, dockers))
 	return d
 }
 
