@@ -51,10 +51,10 @@ flock lock/leader sh -c '! flock -n lock/leader true'
 eventually prints '^running 1' cat jobs/api/status
 dcctl job run --wait "$top/api.yaml" &>/dev/null
 gives migrated cat data/archive/migrations
-dcctl job rollback web >/dev/null
 gives bad cat data/archive/web
-dcctl job start web >/dev/null
+dcctl job rollback web >/dev/null # which starts the stopped service
 eventually gives good cat data/archive/web
+dcctl job start web >/dev/null
 eventually has_run
 rm data/reports/secret
 dcctl job start report >/dev/null
