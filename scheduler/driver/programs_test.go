@@ -59,6 +59,9 @@ func inVariants(t *testing.T, wanted func(variant) bool, test func(*programsRig)
 		t.Run(v.name, func(t *testing.T) {
 			t.Parallel()
 			ways(t, v.way, func(r *rig) {
+				if v.program == ownImage && (v.contained || v.task != "") && r.shimIsDynamic() {
+					r.Skip("a step in a user namespace needs a static shim, which the race detector rules out")
+				}
 				shared := "/shared"
 				if !r.sandbox {
 					shared = t.TempDir()

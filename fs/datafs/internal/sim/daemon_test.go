@@ -278,7 +278,8 @@ func (c *connection) addFile(ino file.Ino) {
 	if name := c.names[ino]; name != "f" {
 		k.name += "/" + name
 	}
-	k.changed, k.beforeDrop, k.afterDrop = sync.NewCond(&k.mu), c.dropDelay[0], c.dropDelay[1]
+	k.changed, k.afterDrop = sync.NewCond(&k.mu), c.dropDelay[1]
+	k.beforeDrop.Store(int64(c.dropDelay[0]))
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.files[ino] = k

@@ -163,7 +163,8 @@ func TestAFileThatIsOpenedAgainDuringARecallKeepsItsStores(t *testing.T) {
 
 func TestAConnectionsOwnWriteIsNoClashOfStores(t *testing.T) {
 	play(t, 1, func(s *scene) {
-		s.kernels["n3"].beforeDrop, s.kernels["n3t"].afterDrop = 150*time.Millisecond, 100*time.Millisecond
+		s.kernels["n3"].beforeDrop.Store(int64(150 * time.Millisecond))
+		s.kernels["n3t"].afterDrop = 100 * time.Millisecond
 		host, task := s.open(3, false), s.open(3, true)
 		host.do(at(store, 0))
 		task.do(at(store, 1))
@@ -191,7 +192,7 @@ func TestAPageThatIsWrittenBackLateDoesNotUndoATruncation(t *testing.T) {
 	play(t, 1, func(s *scene) {
 		mapper := s.open(3, false)
 		mapper.do(at(store, cellsPerPage))
-		s.kernels["n3"].beforeDrop = 5 * time.Second
+		s.kernels["n3"].beforeDrop.Store(int64(5 * time.Second))
 		s.once(2, unix.O_WRONLY, &call{kind: truncate, size: 1})
 	})
 }

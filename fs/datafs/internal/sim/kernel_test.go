@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -35,7 +36,9 @@ type kernel struct {
 	ino  file.Ino
 	name string
 
-	beforeDrop, afterDrop time.Duration // for which the thread that drops pages gets no processor
+	// For these times the thread that drops pages gets no processor. Tests change the first during a drop.
+	beforeDrop atomic.Int64
+	afterDrop  time.Duration
 
 	mu      sync.Mutex // held by the caller of any method but notify and drop, and released while that waits
 	changed *sync.Cond
@@ -160,7 +163,7 @@ func (k *kernel) open(pid, flags uint32) (*descriptor, fuse.Status) {
 
 // drop is the open by which the daemon has the pages dropped. It then wakes the waiters of some futexes.
 func (k *kernel) drop(thread uint32, name string, futexes []int) (st fuse.Status) {
-	time.Sleep(k.beforeDrop)
+	time.Sleep(time.Duration(k.beforeDrop.Load()))
 	defer time.Sleep(k.afterDrop)
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -27,7 +27,7 @@ func TestAChangeWaitsForTheSlowClaimOrDropOfAQuietFile(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			playQuietWithLease(t, realLease, func(s *scene, reader *process) {
 				s.links[3].delay("Claim", slow.claim)
-				reader.beforeDrop = slow.drop
+				reader.beforeDrop.Store(int64(slow.drop))
 				s.overwrite()
 				reader.do(splice())
 				s.links[3].delay("Claim", 0)
@@ -39,7 +39,7 @@ func TestAChangeWaitsForTheSlowClaimOrDropOfAQuietFile(t *testing.T) {
 func TestAChangeWaitsForASlowDropUnderAClaim(t *testing.T) {
 	playQuietWithLease(t, realLease, func(s *scene, reader *process) {
 		time.Sleep(time.Second) // it is claimed at the next look
-		reader.beforeDrop = 1500 * time.Millisecond
+		reader.beforeDrop.Store(int64(1500 * time.Millisecond))
 		s.overwrite()
 		reader.do(splice())
 	})
@@ -50,14 +50,14 @@ func TestANodeThatCanNeitherClaimNorDropHoldsAChangeUpForALease(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			playQuietWithLease(t, realLease, func(s *scene, reader *process) {
 				s.links[3].delay("Claim", claim)
-				reader.beforeDrop = 2 * realLease
+				reader.beforeDrop.Store(int64(2 * realLease))
 				began := time.Now()
 				s.overwrite()
 				if took := time.Since(began); took > realLease+time.Second/10 {
 					s.t.Errorf("the change took %v, want a lease of %v", took, realLease)
 				}
 				s.links[3].delay("Claim", 0)
-				reader.beforeDrop = 0
+				reader.beforeDrop.Store(0)
 				reader.do(&call{kind: read})
 			})
 		})
