@@ -15,7 +15,8 @@ const maxExecBytes = 2 * dc.MiB
 
 const execUsage = `# Write a line for the shell and read what it prints inside the task: exec 3<>exec; echo 'ps ax' >&3; cat <&3
 # Or write {"command":["cat"],"stdin":BASE64} and read lines {"stdout":BASE64}, {"stderr":BASE64},
-# and finally {"exit":N}. With "program":NAME, the command runs inside that one of before or sidecars.
+# and finally {"exit":N}.
+# With "program":NAME, the command runs inside that one of before or sidecars.
 `
 
 // enterable is read for a task in which the caller wants to run a command.
