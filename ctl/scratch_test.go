@@ -8,6 +8,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -114,5 +116,30 @@ func TestATaskOfEachReadsOnlyTheInputOfItsRun(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+	}
+}
+
+// A task of each starts before its directory is made, and asks for input as soon as it can.
+func TestATasksRequestDoesNotMakeANewDirectoryLookReplaced(t *testing.T) {
+	area := scratchArea{mount: t.TempDir(), dir: "data"}
+	for _, dir := range []string{"data", "jobs/new"} {
+		if err := os.MkdirAll(filepath.Join(area.mount, dir), 0o755); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for range 200 {
+		name := area.newName("each")
+		var made atomic.Bool
+		var task sync.WaitGroup
+		task.Go(func() {
+			for !made.Load() && os.WriteFile(filepath.Join(area.mount, name, "0.wanted"), nil, 0o600) != nil {
+			}
+		})
+		s, err := area.create(name)
+		made.Store(true)
+		if task.Wait(); err != nil {
+			t.Fatal(err)
+		}
+		s.close()
 	}
 }
