@@ -33,6 +33,8 @@ var errStoreInput = errors.New("cannot store standard input")
 // from a process that only holds it. With a named pipe, opening /dev/stdin would block after the end of the input.
 // If a file cannot be read, the command is killed before it can take that for the end. So it is if DC_STDIN_INODE is
 // set, and is not the directory's inode number.
+//
+// It does not ask for the file 0, which is sent anyway. Its directory may be new then, and dcctl must find that empty.
 const feedScript = `d=${DC_ROOT-}/${DC_STDIN-} inode=${DC_STDIN_INODE-}; unset DC_STDIN DC_STDIN_INODE
 feed() {
 	if [ "$inode" ]; then
@@ -45,7 +47,7 @@ feed() {
 		pause=0.02
 		until [ -e "$d/$i" ]; do
 			[ -e "$d/$i.end" ] && return
-			true 2>/dev/null >>"$d/$i.wanted"
+			[ $i = 0 ] || true 2>/dev/null >>"$d/$i.wanted"
 			sleep $pause; pause=0.2
 		done
 		cat "$d/$i" || { [ $? = 141 ] || { kill -9 $$; sleep 60; }; return; }

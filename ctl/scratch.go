@@ -118,8 +118,7 @@ func (a scratchArea) create(name string) (*scratch, error) {
 	}
 	s, err := a.open(named, func(path string) bool {
 		entries, err := os.ReadDir(path)
-		// A task of each may be running already, and have asked for the first part of its input.
-		return err == nil && (len(entries) == 0 || len(entries) == 1 && entries[0].Name() == "0.wanted")
+		return err == nil && len(entries) == 0
 	})
 	if err != nil {
 		_ = unix.Rmdir(named) // or a later sweep does

@@ -8,8 +8,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -119,7 +117,7 @@ func TestATaskOfEachReadsOnlyTheInputOfItsRun(t *testing.T) {
 	}
 }
 
-// A task of each starts before its directory is made, and asks for input as soon as it can.
+// A task of each starts before its directory is made, and looks for input as soon as it can.
 func TestATasksRequestDoesNotMakeANewDirectoryLookReplaced(t *testing.T) {
 	area := scratchArea{mount: t.TempDir(), dir: "data"}
 	for _, dir := range []string{"data", "jobs/new"} {
@@ -127,19 +125,31 @@ func TestATasksRequestDoesNotMakeANewDirectoryLookReplaced(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	// In the place of its pause, the task adds a byte to a file.
+	const countLooks = `sleep() { echo >>"$DC_ROOT/looks"; }` + "\n"
+	looks := func() int { text, _ := os.ReadFile(area.mount + "/looks"); return len(text) }
 	for range 200 {
 		name := area.newName("each")
-		var made atomic.Bool
-		var task sync.WaitGroup
-		task.Go(func() {
-			for !made.Load() && os.WriteFile(filepath.Join(area.mount, name, "0.wanted"), nil, 0o600) != nil {
-			}
-		})
-		s, err := area.create(name)
-		made.Store(true)
-		if task.Wait(); err != nil {
+		task := exec.CommandContext(t.Context(), "/bin/sh", "-c", countLooks+feedScript, "each", "cat")
+		task.Env = append(os.Environ(), "DC_ROOT="+area.mount, "DC_STDIN="+name)
+		if err := task.Start(); err != nil {
 			t.Fatal(err)
 		}
-		s.close()
+		s, err := area.create(name)
+		if err != nil {
+			t.Error(err)
+			_ = os.MkdirAll(filepath.Join(area.mount, name, "0.end"), 0o700) // which ends the task
+			t.FailNow()
+		}
+		for seen, end := looks(), time.Now().Add(time.Minute); looks() < seen+2; time.Sleep(time.Millisecond) {
+			if time.Now().After(end) {
+				t.Fatal("the task does not look for its input")
+			}
+		}
+		entries, err := os.ReadDir(s.path)
+		err = errors.Join(err, s.publish("0.end", nil), task.Wait())
+		if s.close(); err != nil || len(entries) != 1 {
+			t.Fatalf("the directory had %v, want only its lock; %v", entries, err)
+		}
 	}
 }
