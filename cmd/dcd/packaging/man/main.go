@@ -43,7 +43,7 @@ func run(version, docs, dir string) error {
 		name := pageOf(filepath.Base(source))
 		roff := render(name, version, text, string(dcdHelp))
 		if name == "dcd.8" {
-			err = write(dir, "dc-shim.8", roff)
+			err = errors.Join(write(dir, "dc-shim.8", roff), write(dir, "dc-build.8", roff))
 		}
 		if err := errors.Join(err, write(dir, name, roff)); err != nil {
 			return err

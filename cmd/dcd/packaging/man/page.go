@@ -63,7 +63,7 @@ func (p *page) title(w io.Writer, heading string) {
 	case "dcctl":
 		summary = "control a Missing OS cluster"
 	case "dcd":
-		names += ", dc-shim"
+		names += ", dc-shim, dc-build"
 	}
 	fmt.Fprintf(w, ".TH %s %s \"\" \"Missing OS %s\" \"Missing OS Manual\"\n",
 		strings.ToUpper(p.name), p.section, p.version)
