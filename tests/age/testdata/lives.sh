@@ -143,8 +143,17 @@ life_of_topic() {
 	dcctl topic publish --id "$1" live once
 	read -r _ <topics/live/groups/reader/next
 	read -r _ <"$other/topics/$1/groups/reader/take"
-	[[ $1 != *7 ]] || head -c 1700K /dev/urandom | base64 -w 0 | dcctl topic publish --delay 30s "$1"
+	[[ $1 != *7 ]] || publish_large "$1"
 	echo drop >"topics/$1/.dc/ctl"
+}
+
+# publish_large TOPIC uses the partition that is in the busy Raft group of the topic "live". The other group makes so
+# few entries that it keeps nearly all of a run's, and with large ones the Raft log would grow until the end.
+publish_large() {
+	local partition
+	partition=$(awk 'NR == FNR { busy = $2; next } $2 == busy { print $1 }' topics/{live,"$1"}/.dc/partitions)
+	printf '{"partition":%s,"delay":"30s","value":"%s"}\n' "$partition" "$(head -c 1700K /dev/urandom | base64 -w 0)" |
+		dcctl call "topics/$1/.dc/produce"
 }
 
 ## Users
