@@ -111,6 +111,13 @@ func (d disk) shutDown() error {
 		return err
 	}
 	defer f.Close()
+	var own, parent unix.Stat_t
+	if err := errors.Join(unix.Fstat(int(f.Fd()), &own), unix.Stat(filepath.Dir(d.dir), &parent)); err != nil {
+		return err
+	}
+	if own.Dev == parent.Dev { // the call would shut down the filesystem of the host
+		return fmt.Errorf("nothing is mounted on %s", d.dir)
+	}
 	const shutDown, noLogFlush = 0x8004587d, 2 // EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH
 	return unix.IoctlSetPointerInt(int(f.Fd()), shutDown, noLogFlush)
 }
