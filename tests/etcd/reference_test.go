@@ -14,6 +14,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
@@ -210,8 +211,8 @@ func (c *comparison) txnRequest(depth int) *pb.TxnRequest {
 		case kind < 3:
 			op.Request = &pb.RequestOp_RequestPut{RequestPut: c.putRequest()}
 		case kind == 3:
-			// Without an end, a deletion passes the check for duplicate keys. If it follows a put, our event has the value
-			// of that put as the previous one, and etcd's the value before the transaction.
+			// Without an end, a deletion passes the check for duplicate keys. A put that keeps the lease or value of a
+			// deleted key could then follow it, and etcd looks for that fault only before the transaction.
 			d := c.deleteRequest()
 			if string(d.RangeEnd) == "\x00" {
 				d.RangeEnd = []byte("\xff\xff")
@@ -278,8 +279,53 @@ func (c *comparison) compareEvents() {
 		}
 		return all
 	}
-	c.compare(fmt.Sprint("the events from ", from),
-		events(c.ours, c.toOurs(from), c.toOurs(c.present())), events(c.real, from, c.present()))
+	ours := events(c.ours, c.toOurs(from), c.toOurs(c.present()))
+	c.translateUndonePuts(ours.Events)
+	c.compare(fmt.Sprint("the events from ", from), ours, events(c.real, from, c.present()))
+}
+
+// translateUndonePuts checks and removes a difference that the manual names. If a transaction puts a key and then
+// deletes it, our deletion has that put as the previous value, and etcd's has the value before the transaction.
+func (c *comparison) translateUndonePuts(events []*mvccpb.Event) {
+	type change struct {
+		key      string
+		revision int64
+	}
+	first := map[change]*mvccpb.Event{}
+	last := map[change]*mvccpb.Event{}
+	for _, e := range events {
+		at := change{string(e.Kv.Key), e.Kv.ModRevision}
+		if put := last[at]; put == nil {
+			first[at] = e
+		} else if e.Type == mvccpb.Event_DELETE {
+			if !proto.Equal(e.PrevKv, put.Kv) {
+				c.t.Fatalf("the deletion %v follows the put %v", e, put)
+			}
+			e.PrevKv = proto.CloneOf(first[at].PrevKv)
+		}
+		last[at] = e
+	}
+}
+
+// undoPuts puts and deletes a key in one transaction, in both ways that etcd allows. Random ones seldom do.
+func (c *comparison) undoPuts() {
+	put := &pb.PutRequest{Key: []byte("a"), Value: []byte("undone")}
+	putOp := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}}
+	deleteOp := func(end ...byte) *pb.RequestOp {
+		d := &pb.DeleteRangeRequest{Key: put.Key, RangeEnd: end}
+		return &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: d}}
+	}
+	nested := func(op *pb.RequestOp) *pb.RequestOp {
+		return &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: &pb.TxnRequest{Success: []*pb.RequestOp{op}}}}
+	}
+	for _, ops := range [][]*pb.RequestOp{{putOp, deleteOp(0)}, {nested(putOp), nested(deleteOp())}} {
+		c.call(pb.KV_Put_FullMethodName, &pb.PutRequest{Key: put.Key, Value: []byte("before")}, &pb.PutResponse{})
+		for range 2 { // the key exists only before the first
+			if !c.call(pb.KV_Txn_FullMethodName, &pb.TxnRequest{Success: ops}, &pb.TxnResponse{}) {
+				c.t.Fatalf("%v is refused", ops)
+			}
+		}
+	}
 }
 
 func TestRandomHistoriesGiveEtcdsAnswers(t *testing.T) {
@@ -297,6 +343,7 @@ func TestRandomHistoriesGiveEtcdsAnswers(t *testing.T) {
 	for range steps {
 		c.step()
 	}
+	c.undoPuts()
 	if c.compareEvents(); c.present() < int64(steps)/4 || c.floor == 0 {
 		t.Errorf("only %d revisions were made, and the floor is %d", c.present(), c.floor)
 	}
