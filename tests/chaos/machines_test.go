@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 
 	"missingos/tests/internal/localcluster"
@@ -111,11 +112,9 @@ func (d disk) shutDown() error {
 		return err
 	}
 	defer f.Close()
-	var own, parent unix.Stat_t
-	if err := errors.Join(unix.Fstat(int(f.Fd()), &own), unix.Stat(filepath.Dir(d.dir), &parent)); err != nil {
+	if mounted, err := mountinfo.Mounted(d.dir); err != nil {
 		return err
-	}
-	if own.Dev == parent.Dev { // the call would shut down the filesystem of the host
+	} else if !mounted { // the call would shut down the filesystem of the host
 		return fmt.Errorf("nothing is mounted on %s", d.dir)
 	}
 	const shutDown, noLogFlush = 0x8004587d, 2 // EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH

@@ -291,19 +291,17 @@ func (c *comparison) translateUndonePuts(events []*mvccpb.Event) {
 		key      string
 		revision int64
 	}
-	first := map[change]*mvccpb.Event{}
-	last := map[change]*mvccpb.Event{}
+	puts := map[change]*mvccpb.Event{}
 	for _, e := range events {
 		at := change{string(e.Kv.Key), e.Kv.ModRevision}
-		if put := last[at]; put == nil {
-			first[at] = e
-		} else if e.Type == mvccpb.Event_DELETE {
+		if e.Type == mvccpb.Event_PUT {
+			puts[at] = e
+		} else if put := puts[at]; put != nil {
 			if !proto.Equal(e.PrevKv, put.Kv) {
 				c.t.Fatalf("the deletion %v follows the put %v", e, put)
 			}
-			e.PrevKv = proto.CloneOf(first[at].PrevKv)
+			e.PrevKv = proto.CloneOf(put.PrevKv)
 		}
-		last[at] = e
 	}
 }
 
