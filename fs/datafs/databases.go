@@ -35,6 +35,8 @@ const (
 
 	// databaseWait is how long a process waits for users that cannot take turns to close the database.
 	databaseWait = 2 * time.Second
+	// joinWait is how long it waits for a user that is no member. That user's node may be joining or leaving.
+	joinWait = dc.OpTimeout
 
 	unprovedLayout = "its shared memory has a layout that cannot be shared, as with Node's package lmdb, or an LMDB " +
 		"for musl or 32 bits; run its users in one task"
@@ -104,10 +106,14 @@ func (h *handle) awaitMembers(ctx context.Context, l file.Lock) error {
 	}
 	pause := retry.Backoff{First: 5 * time.Millisecond, Max: 100 * time.Millisecond}
 	for began := time.Now(); h.view.member(l.Ino) == nil; {
-		late := time.Since(began) > databaseWait
+		waited := time.Since(began)
 		others, err := c.others(ctx, l)
 		if err != nil {
 			return err
+		}
+		late := waited > databaseWait
+		if others == turns.Unknown && h.view.cfg.Formats.Check(dc.Format015) == nil { // users on 0.14 never join
+			late = waited > joinWait
 		}
 		switch admission := c.Meets(others, late); {
 		case admission == turns.Admit:

@@ -6,6 +6,11 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/fs/datafs/internal/dbindex"
+	"missingos/srv/dc"
 )
 
 // playLMDB runs a script with a reader on node 3 and a writer on node 2, with several choices of the delays.
@@ -50,4 +55,29 @@ func TestTheFirstTurnAfterARestartBringsTheSizeOfTheData(t *testing.T) {
 
 func TestATurnBringsTheSizeOfTheDataAlsoBeforeItsFirstPage(t *testing.T) {
 	playLMDB(t, 12, growDuringRestart)
+}
+
+// A node that joins or leaves a database has the presence lock without a member's lock, for as long as one of its
+// requests takes. A process that takes only the presence lock stands for that node here.
+func TestANewcomerWaitsForAUserThatJoinsOrLeavesSlowly(t *testing.T) {
+	for engine, presence := range map[string]dbindex.Engine{"lmdb": dbindex.LMDB, "sqlite": dbindex.SQLite} {
+		t.Run(engine, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				d := newDice(1)
+				db := newDatabase(t, plan{attempts: true}, databasePlan{engine: engine, longest: time.Millisecond}, d)
+				db.alone(d, 1, true)
+				slow := db.newUser(d.split(), 3, false)
+				slow.index = slow.open(db.index, unix.O_RDWR)
+				if !slow.lock(opSetLk, unix.F_RDLCK, uint64(presence)) {
+					t.Error("the presence lock is taken")
+				}
+				db.running.Go(func() {
+					time.Sleep(dc.OpTimeout - time.Second)
+					slow.exit()
+				})
+				db.alone(d, 2, true)
+				db.finish(d)
+			})
+		})
+	}
 }
