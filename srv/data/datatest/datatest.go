@@ -277,6 +277,9 @@ func (c *Cluster) close() {
 		g.Close()
 	}
 	for _, x := range c.nodes {
+		x.client.Close() // a leader that was storing blocks has discarded them in the background
+	}
+	for _, x := range c.nodes {
 		if err := x.store.Close(); err != nil {
 			c.t.Errorf("close the store of %s: %v", x.id, err)
 		}
