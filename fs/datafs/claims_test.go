@@ -119,7 +119,7 @@ func installShell(t *testing.T, path string) {
 func runShell(t *testing.T, path string) (stop func()) {
 	t.Helper()
 	cmd := exec.Command("sh", "-c", `exec "$0" -c 'echo running; read line; type cd >/dev/null'`, path)
-	cmd.Stderr = os.Stderr
+	cmd.Stderr = childStderr
 	in, err := cmd.StdinPipe()
 	check(t, err)
 	out, err := cmd.StdoutPipe()

@@ -331,9 +331,14 @@ func child(t *testing.T, variable string) (ask func(string) string) {
 	return converse(t, cmd)
 }
 
+// childStderr is descriptor 2. With -json, package testing sets os.Stderr to descriptor 1, which a child must first
+// duplicate onto a higher one. That may close a file of a mount in this process during vfork. A garbage collection
+// would then wait for the parent's thread, and the child for the mount.
+var childStderr = os.Stderr
+
 // converse starts a program that answers each line with a line.
 func converse(t *testing.T, cmd *exec.Cmd) (ask func(string) string) {
-	cmd.Stderr = os.Stderr
+	cmd.Stderr = childStderr
 	in, err := cmd.StdinPipe()
 	check(t, err)
 	out, err := cmd.StdoutPipe()

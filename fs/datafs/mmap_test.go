@@ -23,7 +23,7 @@ func mapped(t *testing.T, path string, at int, p []byte) []byte {
 	cmd := exec.CommandContext(t.Context(), os.Args[0])
 	cmd.Env = append(os.Environ(), mapPath+"="+path, mapAt+"="+strconv.Itoa(at))
 	cmd.Stdin = bytes.NewReader(p)
-	cmd.Stderr = os.Stderr
+	cmd.Stderr = childStderr
 	out, err := cmd.Output()
 	check(t, err)
 	return out

@@ -27,7 +27,9 @@ fd = os.open(sys.argv[1], os.O_RDWR); counter = mmap.mmap(fd, 1)
 for line in sys.stdin:
     try:
         for _ in range(int(line)):
-            fcntl.lockf(fd, fcntl.LOCK_EX, 1); counter[0] = value = counter[0] + 1; fcntl.lockf(fd, fcntl.LOCK_UN, 1)
+            fcntl.lockf(fd, fcntl.LOCK_EX, 1)
+            counter[0] = value = (counter[0] + 1) % 256
+            fcntl.lockf(fd, fcntl.LOCK_UN, 1)
         print(value, flush=True)
     except OSError as e:
         print(e, flush=True)

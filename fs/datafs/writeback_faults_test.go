@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -56,6 +57,12 @@ func newHolder(t *testing.T, opts ...datatest.Option) *holder {
 	crashtest.Prepare(t, h.a)
 	t.Cleanup(crashtest.WantWriteBack(t, h.a))
 	t.Cleanup(h.reconnect)
+	t.Cleanup(func() {
+		if t.Failed() {
+			causes, err := os.ReadFile(filepath.Join(h.a, "../../.dc/errors"))
+			t.Logf("the holder's .dc/errors (%v):\n%s", err, causes)
+		}
+	})
 	return h
 }
 
