@@ -76,6 +76,7 @@ func (f *FS) statDropped(cancel <-chan struct{}, h *fuse.InHeader, ino file.Ino)
 	var err error
 	if n != nil && n.cutOff.Load() { // the kernel asks again before it uses them for anybody else
 		a = n.saw(n.attr())
+		a.Mode |= file.Regular // the mode is unknown after lost changes, and the kernel refuses a file without a type
 	} else if a, err = f.cfg.Service.Stat(ctx, ino, 0); err == nil && n != nil {
 		a, err = n.settled(ctx, a)
 	}

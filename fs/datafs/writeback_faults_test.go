@@ -346,3 +346,14 @@ func TestAnAppendThatWaitedForWriteBackInVainIsKept(t *testing.T) {
 	check(t, unix.Fsync(fd))
 	wantContent(t, h.b+"-plain", "kept")
 }
+
+// The mount then knows no attributes of the file, and may not ask for them.
+func TestPagesAreDroppedAfterALossWhileTheNodeIsCutOff(t *testing.T) {
+	dir, room := mountRoom(t, datatest.New(t, 1).Files(1), 1)
+	write(t, dir+"/f", pattern(100_000))
+	ino := file.Ino(stat(t, dir+"/f").Ino)
+	_, err := spliced(t, open(t, dir+"/f", unix.O_RDONLY, 0), 0)
+	check(t, err)
+	check(t, room.DropPagesAfterLoss(t.Context(), ino))
+	wantContent(t, dir+"/f", pattern(100_000))
+}

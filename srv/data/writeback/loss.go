@@ -179,6 +179,21 @@ func (c *Cache) acknowledge(tree file.Ino) {
 	c.cfg.Log.Info("a loss of changes with write-back was acknowledged", "inode", uint64(tree))
 }
 
+// dropLog gives up what is left in the log of a session that has ended. Calls wait until the session gives its inodes
+// back. Before the mount has heard of the loss, it would take a file that is opened now for one that has lost changes.
+func (c *Cache) dropLog(s *session, cause error) {
+	c.mu.Lock()
+	dropped := s.log
+	if s.dropped = len(dropped) > 0; s.dropped {
+		for _, d := range s.held {
+			d.until = 0
+		}
+	}
+	lost := c.loseLocked(dropped, cause, s.user)
+	c.mu.Unlock()
+	c.reportLoss(dropped, lost, cause)
+}
+
 // loseLocked fails the trees of changes that have been dropped, and gives the inodes that they touched.
 func (c *Cache) loseLocked(dropped []*entry, cause error, only *dc.Principal) (inos []file.Ino) {
 	c.stats.Lost += int64(len(dropped))

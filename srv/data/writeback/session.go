@@ -41,6 +41,7 @@ type session struct {
 	used     time.Duration           // when the last change was made
 	ahead    uint32
 	ending   bool // it takes no more changes
+	dropped  bool // the rest of its log is lost, so its delegations answer nothing
 }
 
 // A delegation is what a session holds of one group.
@@ -128,7 +129,7 @@ func (c *Cache) keep(ctx context.Context, s *session, d *delegation) {
 			cancel()
 		}
 		c.mu.Lock()
-		if err == nil {
+		if err == nil && !s.dropped {
 			d.until = sent + leaseclock.Usable(file.DelegationTTL)
 			c.wakeLocked()
 		}
@@ -151,13 +152,12 @@ func (c *Cache) keep(ctx context.Context, s *session, d *delegation) {
 func (c *Cache) finish(ctx context.Context, s *session, failure error) {
 	c.turn <- struct{}{}
 	defer func() { <-c.turn }()
+	c.dropLog(s, failure)
 	c.mu.Lock()
-	held, dropped := s.held, s.log
+	held := s.held
 	s.held, s.log = nil, nil
-	lost := c.loseLocked(dropped, failure, s.user)
 	c.wakeLocked()
 	c.mu.Unlock()
-	c.reportLoss(dropped, lost, failure)
 	var inos []file.Ino
 	for _, d := range held {
 		inos = append(inos, d.rows.Inos()...)
