@@ -78,6 +78,12 @@ func (l *link) delayOf(method string) time.Duration {
 	return l.slow[method]
 }
 
+func (l *link) endFaultAfter(d time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.until = time.Now().Add(d)
+}
+
 func (l *link) state() (_ faultKind, left time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

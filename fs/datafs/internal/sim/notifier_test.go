@@ -248,7 +248,9 @@ func (w *world) crash(node dc.NodeID, gap time.Duration) {
 	ended.Go(func() { w.impose(node, cut, gap) })
 	time.Sleep(time.Nanosecond) // the cut begins
 
-	// Its goroutines must end. That changes the table, which a killed daemon would not.
+	// Its goroutines must end. That changes the table, which a killed daemon would not. It can take longer than the
+	// gap, and they must not reach the leader meanwhile.
+	w.links[node].endFaultAfter(time.Hour)
 	old := w.daemons[node]
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -257,6 +259,7 @@ func (w *world) crash(node dc.NodeID, gap time.Duration) {
 	old.service.Close()
 	w.must(errors.Join(err, old.marks.Close(), old.table.Close(), os.WriteFile(w.tableOf(node), table, 0o600)))
 	ended.Wait()
+	w.links[node].endFaultAfter(-time.Nanosecond)
 	w.cluster.Reconnect(node)
 	w.startDaemon(node, nil, [2]json.RawMessage{})
 }

@@ -20,6 +20,7 @@ type page struct {
 	data                        []byte
 	upToDate, locked, inTransit bool
 	stores                      []*call // that have made it dirty
+	unsent                      []*call // stores whose write-back has failed; the next one has their bytes too
 
 	timesLocked int
 	waiters     []*int // timesLocked when each began to wait, the longest waiting first
@@ -177,13 +178,14 @@ func (k *kernel) writeBack(p *page) {
 	k.acquire(&p.inTransit)
 	defer k.release(&p.inTransit)
 	k.await(func() bool { return !k.truncating })
+	p.stores, p.unsent = append(p.stores, p.unsent...), nil
 	if data := slices.Clone(p.data[:max(0, min(pageBytes, k.size-p.off))]); len(data) > 0 {
 		c := k.history.begin(&call{kind: writeBack, kernel: k, from: int(p.off / cellBytes), cells: cellsOf(data)})
 		k.writingBack++
 		k.history.end(c, k.mappers[0].sendWrite(p.off, data, fuse.WRITE_CACHE))
 		k.writingBack--
 		if !c.status.Ok() {
-			k.failures, k.unreported = k.failures+1, fuse.EIO
+			k.failures, k.unreported, p.unsent = k.failures+1, fuse.EIO, p.stores
 		}
 	}
 	for _, store := range p.stores {
