@@ -36,6 +36,7 @@ func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrO
 	if st != fuse.OK {
 		return st
 	}
+	f.member(ino).beforeSize(cancel, &in.InHeader, a.Size)
 	f.trash.Note(a)
 	f.quotas.Note(a)
 	if keeps && a.IsDir() {

@@ -118,8 +118,10 @@ func (h *handle) awaitMembers(ctx context.Context, l file.Lock) error {
 		switch admission := c.Meets(others, late); {
 		case admission == turns.Admit:
 			return nil
-		case admission == turns.Refuse || !pause.Wait(ctx):
+		case admission == turns.Refuse:
 			return h.refuseDatabase(c, l)
+		case !pause.Wait(ctx): // after a signal or a restart, the call is repeated
+			return dc.Errorf(dc.KindOf(ctx.Err()), "lock", c.name, "waited for the database's users: %w", ctx.Err())
 		}
 	}
 	return nil
@@ -152,6 +154,7 @@ func (h *handle) candidate(ctx context.Context, l file.Lock, first bool) (*candi
 	}
 	saved := savedMember{Engine: uint64(engineOf(l)), Owner: rand.Uint64(), Name: []byte(name)}
 	c := &candidate{h.newMember(saved), turns.Candidate{Engine: engineOf(l), Index: header, First: first}}
+	c.toldSize.Store(n.shownSize()) // the first user has set it, and a later one begins with a drop
 	elsewhere, err := c.dataIsElsewhere(ctx)
 	if err != nil {
 		return nil, err

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"missingos/fs/datafs/internal/dbindex"
@@ -31,6 +32,8 @@ type member struct {
 	step   chan struct{} // holds a token while a turn begins or ends, and guards the next two
 	losses uint64        // losses.Count when the turn began
 	fullAt time.Time     // when keepTurn last locked fullByte
+
+	toldSize atomic.Int64 // the kernel's size of the index is at least this
 
 	mu      sync.Mutex
 	turns   turns.Member

@@ -63,6 +63,26 @@ func (h *handle) awaitTurn(cancel <-chan struct{}, in *fuse.ReadIn) fuse.Status 
 	return fuse.OK
 }
 
+// beforeSize comes before stat shows the size of an index. SQLite then loads from its new pages, which is a SIGBUS
+// behind the kernel's size. The kernel discards an answer that another has overtaken, so a larger size is brought by a
+// drop, which needs the turn. If that fails, the answer has to do. m may be nil.
+func (m *member) beforeSize(cancel <-chan struct{}, in *fuse.InHeader, size int64) {
+	if m == nil || m.engine != dbindex.SQLite || size <= m.toldSize.Load() || !m.view.reachesPages() {
+		return
+	}
+	ctx, stop := m.view.req.Context(cancel, in, dc.OpTimeout)
+	defer stop()
+	ctx, _ = m.index.asUser(ctx)
+	for m.lacksTurn() {
+		if m.beginTurn(ctx) != nil || m.view.member(m.index.ino) != m {
+			return
+		}
+	}
+	if m.index.dropUnless(ctx, m.pages, func() bool { return false }) == nil { // or the turn has ended with a drop
+		m.toldSize.Store(size)
+	}
+}
+
 // staysWithoutTurn comes before a fault is left to the next daemon, and keeps its page locked. A turn that is just
 // beginning would allow drops, which would wait for that page and so keep this daemon from ending.
 func (m *member) staysWithoutTurn() bool {

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/datafs/internal/dbindex"
@@ -57,27 +58,75 @@ func TestATurnBringsTheSizeOfTheDataAlsoBeforeItsFirstPage(t *testing.T) {
 	playLMDB(t, 12, growDuringRestart)
 }
 
-// A node that joins or leaves a database has the presence lock without a member's lock, for as long as one of its
-// requests takes. A process that takes only the presence lock stands for that node here.
-func TestANewcomerWaitsForAUserThatJoinsOrLeavesSlowly(t *testing.T) {
+// eachEngine runs a script on a database that has a commit, and no user.
+func eachEngine(t *testing.T, script func(db *database, d *dice, presence uint64)) {
 	for engine, presence := range map[string]dbindex.Engine{"lmdb": dbindex.LMDB, "sqlite": dbindex.SQLite} {
 		t.Run(engine, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				d := newDice(1)
 				db := newDatabase(t, plan{attempts: true}, databasePlan{engine: engine, longest: time.Millisecond}, d)
 				db.alone(d, 1, true)
-				slow := db.newUser(d.split(), 3, false)
-				slow.index = slow.open(db.index, unix.O_RDWR)
-				if !slow.lock(opSetLk, unix.F_RDLCK, uint64(presence)) {
-					t.Error("the presence lock is taken")
-				}
-				db.running.Go(func() {
-					time.Sleep(dc.OpTimeout - time.Second)
-					slow.exit()
-				})
-				db.alone(d, 2, true)
+				script(db, d, uint64(presence))
 				db.finish(d)
 			})
 		})
 	}
+}
+
+// A node that joins or leaves a database has the presence lock without a member's lock, for as long as one of its
+// requests takes. A process that takes only the presence lock stands for that node here.
+func joinSlowly(db *database, d *dice, presence uint64) {
+	slow := db.newUser(d.split(), 3, false)
+	slow.index = slow.open(db.index, unix.O_RDWR)
+	if !slow.lock(opSetLk, unix.F_RDLCK, presence) {
+		db.t.Error("the presence lock is taken")
+	}
+	db.running.Go(func() {
+		time.Sleep(dc.OpTimeout - time.Second)
+		slow.exit()
+	})
+}
+
+func TestANewcomerWaitsForAUserThatJoinsOrLeavesSlowly(t *testing.T) {
+	eachEngine(t, func(db *database, d *dice, presence uint64) {
+		joinSlowly(db, d, presence)
+		db.alone(d, 2, true)
+	})
+}
+
+func TestANewcomerGoesOnWaitingAfterARestart(t *testing.T) {
+	eachEngine(t, func(db *database, d *dice, presence uint64) {
+		joinSlowly(db, d, presence)
+		db.running.Go(func() {
+			time.Sleep(time.Second)
+			db.restart(2, time.Second)
+		})
+		db.alone(d, 2, true)
+	})
+}
+
+// SQLite maps more of its index as soon as fstat shows that another user has extended it.
+func TestTheKernelHasTheSizeOfAnIndexThatStatShows(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDice(1)
+		db := newDatabase(t, plan{attempts: true}, databasePlan{engine: "sqlite", longest: time.Millisecond}, d)
+		db.newUser(d.split(), 3, false).run(func(reader *user) {
+			reader.transact(false)
+			db.newUser(d.split(), 2, false).run(func(writer *user) {
+				writer.transact(true)
+				writer.write(writer.index, 2*walIndexBytes-1, []byte{0})
+			})
+			var size int64
+			reader.must(reader.index.kernel, "a stat", func() (st fuse.Status) {
+				go reader.index.notify() // it runs during the request, so the kernel discards the answer
+				size, st = reader.index.stat(reader.pid, 0)
+				return st
+			})
+			if size != 2*walIndexBytes {
+				t.Errorf("the index has %d bytes, want %d", size, 2*walIndexBytes)
+			}
+			reader.load(reader.index, size-1, 1)
+		})
+		db.finish(d)
+	})
 }
