@@ -318,42 +318,63 @@ func TestTheBackupsOfReleasesAreSalvaged(t *testing.T) {
 	}
 }
 
-// A frame holds rows of many kinds. To lose few, this test makes them a layer of their own.
+func kindOfRow(row cut.Row) string {
+	if row.Key[0] == '!' {
+		return string(row.Key[:2])
+	}
+	return string(bytes.TrimLeft(row.Key[:min(3, len(row.Key))], "\x00")[:1])
+}
+
+// withoutRows returns a backup that has lost some rows of a group. A frame holds rows of many kinds. To lose few, they
+// are made a layer of their own.
+func (tr *trial) withoutRows(t *testing.T, group dc.GroupID, lost func(int, cut.Row) bool) *destination {
+	before := tr.earlier(func(id dc.GroupID, i int, row cut.Row) bool { return id == group && lost(i, row) })
+	d := backUp(t, false, before, tr.cluster)
+	d.withoutRedundancy(t)
+	for _, stored := range d.open(t, backup.Choice{}).Groups {
+		if stored.ID == group {
+			delete(d.objects, stored.Rows.Layers[len(stored.Rows.Layers)-1].Rows[0].Name)
+		}
+	}
+	return d
+}
+
 func TestEachKindOfRowCanBeLost(t *testing.T) {
 	for _, release := range []string{"0.15", "0.15/cluster", spread} {
 		whole := recorded(t, release)
 		random, tr := seeded(t), newTrial(t, whole)
 		for _, g := range tr.cut.Groups {
-			rows, kindOf := tr.rows[g.ID], func(row cut.Row) string {
-				if row.Key[0] == '!' {
-					return string(row.Key[:2])
-				}
-				return string(bytes.TrimLeft(row.Key[:min(3, len(row.Key))], "\x00")[:1])
-			}
+			rows := tr.rows[g.ID]
 			for from, to := 0, 0; from < len(rows); from = to {
-				for to < len(rows) && kindOf(rows[to]) == kindOf(rows[from]) {
+				for to < len(rows) && kindOfRow(rows[to]) == kindOfRow(rows[from]) {
 					to++
 				}
 				random := rand.New(rand.NewPCG(random.Uint64(), 0))
 				if testing.Short() && random.IntN(10) > 0 {
 					continue
 				}
-				t.Run(strings.ReplaceAll(release+" "+g.Name+" "+kindOf(rows[from]), "/", "-"), func(t *testing.T) {
+				t.Run(strings.ReplaceAll(release+" "+g.Name+" "+kindOfRow(rows[from]), "/", "-"), func(t *testing.T) {
 					start := from + random.IntN(to-from)
 					end, other := start+1+random.IntN(to-start), random.IntN(2*len(rows))
-					before := tr.earlier(func(id dc.GroupID, i int, _ cut.Row) bool {
-						return id == g.ID && (start <= i && i < end || other <= i && i < other+1+len(rows)/10)
+					d := tr.withoutRows(t, g.ID, func(i int, _ cut.Row) bool {
+						return start <= i && i < end || other <= i && i < other+1+len(rows)/10
 					})
-					d := backUp(t, false, before, tr.cluster)
-					d.withoutRedundancy(t)
-					for _, stored := range d.open(t, backup.Choice{}).Groups {
-						if stored.ID == g.ID {
-							delete(d.objects, stored.Rows.Layers[len(stored.Rows.Layers)-1].Rows[0].Name)
-						}
-					}
 					tr.run(t, whole, d, g.Kind, random)
 				})
 			}
+		}
+	}
+}
+
+func TestALossIsReportedUnderEachNameOfAFile(t *testing.T) {
+	whole := recorded(t, "0.15")
+	tr := newTrial(t, whole)
+	g := tr.cut.Groups[slices.IndexFunc(tr.cut.Groups, func(g cut.Group) bool { return g.Kind == dc.KindData })]
+	d := tr.withoutRows(t, g.ID, func(_ int, row cut.Row) bool { return kindOfRow(row) == "X" }) // extended attributes
+	lost, _ := tr.run(t, whole, d, g.Kind, rand.New(rand.NewPCG(0, 0)))
+	for _, name := range []string{"/dc/data/home/small", "/dc/data/home/hard"} {
+		if want := "has lost extended attributes\n"; lost[name] != want {
+			t.Errorf("%s: got %q, want %q", name, lost[name], want)
 		}
 	}
 }

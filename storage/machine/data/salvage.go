@@ -185,6 +185,17 @@ func (s *salvage) path(ino file.Ino) string {
 	return path.Join("/dc/data", name)
 }
 
+// paths returns all names of an inode of p.
+func (s *salvage) paths(p *edit.Pass, ino file.Ino) []string {
+	all := []string{s.path(ino)}
+	for _, l := range backLinks(p, ino) {
+		if name := path.Join(s.path(l.dir), string(l.name)); name != all[0] {
+			all = append(all, name)
+		}
+	}
+	return all
+}
+
 // recount sets the sums of a group and of its quotas. Memory grows with the quotas, as that of a check does.
 func (s *salvage) recount(p *edit.Pass) {
 	u, share, counts := loadUsage(p), LoadShare(p), map[string]*command.DataQuotaCount{}

@@ -75,7 +75,9 @@ func (s *salvage) checkInodes(p *edit.Pass) {
 		ino, substituted := inoOf(in), in.Btime == s.now
 		report := func(problem string) {
 			if in.Nlink > 0 && s.of(ino) == p {
-				s.report(s.path(ino), problem)
+				for _, name := range s.paths(p, ino) {
+					s.report(name, problem)
+				}
 			}
 		}
 		switch {
