@@ -182,6 +182,7 @@ func (t *term) beginMove(ctx context.Context, p *placement, node tree.Member) er
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	delete(t.leaving, node.ID) // its drain has ended or failed; otherwise the map is about to show it
 	p.revoking, p.target = true, node.ID
 	t.wakeLocked(p)
 	return nil

@@ -157,6 +157,28 @@ func TestAStopAndADrainHandOverAtOnce(t *testing.T) {
 	})
 }
 
+func TestAnAddressStaysOnANodeWhoseDrainWasEndedAtOnce(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.added("")
+		w.leader.HandOver(w.life, 1)
+		for _, drain := range []bool{true, false} {
+			w.change(func() { w.nodes[1].drain = drain })
+			w.expect(100*time.Millisecond, 2)
+		}
+		w.must(w.move(ip, 1))
+		w.expect(time.Second, 1)
+	})
+}
+
+func TestAMoveIsNotUndoneForADrainThatHasFailed(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.added("")
+		w.leader.HandOver(w.life, 1)
+		w.must(w.move(ip, 1))
+		w.expect(time.Second, 1)
+	})
+}
+
 func TestTheLastMemberKeepsAnAddressWhileItDrains(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.added("")
