@@ -65,7 +65,7 @@ type oldFiles struct {
 	mu      sync.Mutex
 	inodeOf map[place]*register
 	sizeOf  map[file.Ino]*register
-	busy    map[*dcache]int    // with calls of root, which leave short entries for everybody
+	busy    map[*dcache]int    // with admitted calls, which leave short entries for everybody
 	used    map[*dcache]moment // when the last of those ended
 	refused moment             // when the policy began to refuse
 }
@@ -308,14 +308,24 @@ func (o *oldFiles) lookThrough(t *thread, ino file.Ino) bool {
 func (o *oldFiles) lookAt(t *thread, p place, all *seen) file.Ino {
 	name, from, sizesFrom := o.inodeOf[p], 0, map[file.Ino]int{}
 	began, generation := o.history.now(), o.policy.Generation()
+	admitted := generation%2 == 0
 	o.locked(func() {
 		from = name.settled
 		for ino, r := range o.sizeOf {
 			sizesFrom[ino] = r.settled
 		}
+		if admitted {
+			o.busy[t.dcache]++
+		}
 	})
 	ino, size, st := t.stat(p)
 	steady := o.policy.Generation() == generation
+	if admitted { // it may have waited for a change until the policy refuses
+		o.locked(func() {
+			o.busy[t.dcache]--
+			o.used[t.dcache] = o.history.now()
+		})
+	}
 	if t.usedLong {
 		if all.longNames.Add(1); o.history.disturbed(began, began+1) {
 			all.inOutages.Add(1)
@@ -331,7 +341,7 @@ func (o *oldFiles) lookAt(t *thread, p place, all *seen) file.Ino {
 	defer o.mu.Unlock()
 	shortEnded := o.busy[t.dcache] == 0 && began > max(o.refused, o.used[t.dcache])+kernelcache.KeptMost
 	switch onHost := t.conn.name == t.conn.node.String(); {
-	case steady && generation%2 == 1 && onHost && shortEnded:
+	case steady && !admitted && onHost && shortEnded:
 		o.fail(t, "stat %s succeeds although the policy refuses", p.Name)
 	case !name.allows(from, uint64(ino)):
 		o.fail(t, "stat %s, begun at %v, finds inode %d, want one of %v", p.Name, began, ino, name.values[from:])
