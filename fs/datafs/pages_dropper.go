@@ -76,9 +76,11 @@ func (f *FS) statDropped(cancel <-chan struct{}, h *fuse.InHeader, ino file.Ino)
 	var err error
 	if n != nil && n.cutOff.Load() { // the kernel asks again before it uses them for anybody else
 		a = n.saw(n.attr())
-		a.Mode |= file.Regular // the mode is unknown after lost changes, and the kernel refuses a file without a type
-	} else if a, err = f.cfg.Service.Stat(ctx, ino, 0); err == nil && n != nil {
-		a, err = n.settled(ctx, a)
+	}
+	if !a.IsRegular() { // no attributes are known right after a restart or a loss of changes
+		if a, err = f.cfg.Service.Stat(ctx, ino, 0); err == nil && n != nil {
+			a, err = n.settled(ctx, a)
+		}
 	}
 	if err == nil && n != nil {
 		if p := n.pages.Conn(f); p != nil && p.Withholds() {

@@ -347,7 +347,7 @@ func TestAnAppendThatWaitedForWriteBackInVainIsKept(t *testing.T) {
 	wantContent(t, h.b+"-plain", "kept")
 }
 
-// The mount then knows no attributes of the file, and may not ask for them.
+// The mount then knows no attributes of the file.
 func TestPagesAreDroppedAfterALossWhileTheNodeIsCutOff(t *testing.T) {
 	dir, room := mountRoom(t, datatest.New(t, 1).Files(1), 1)
 	write(t, dir+"/f", pattern(100_000))

@@ -41,6 +41,11 @@ func TestARestartEndsAlthoughAFaultWaitsForTheNextDaemon(t *testing.T) {
 	}
 }
 
+// In this run a node drops the pages of a file whose attributes it has not got back since its restart.
+func TestADropTellsTheKernelNoSizeThatIsUnknown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) { runDatabase(t, 517125778) })
+}
+
 // search runs the first seeds, or those that the environment asks for.
 func search(t *testing.T, seeds uint64, run func(*testing.T, uint64)) {
 	failures, failFast := 0, flag.Lookup("test.failfast").Value.String() == "true"
