@@ -97,6 +97,7 @@ func TestABurstOfChangesTakesFewMessages(t *testing.T) {
 			f.receive(stream)
 			for i := range changes {
 				f.register(4, fmt.Sprint("host:", i+1))
+				synctest.Wait() // the stream begins its pause at the first change, however late its goroutine runs
 			}
 			for messages := 1; ; messages++ {
 				reply := f.receive(stream)
