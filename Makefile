@@ -61,7 +61,7 @@ SOURCES := cmd consensus ctl fs scheduler srv storage tests
 list = $(shell PATH='$(PATH)' $(GO) list $1)
 # The parts of `make test`, and those of `make test-all` and the gate.
 QUICK_PARTS := test-core test-sim test-tour
-PARTS := test-packages test-s3 test-race test-daemons test-script test-keys test-quiet
+PARTS := test-packages test-s3 test-race test-daemons test-model test-script test-keys test-quiet
 QUICK_SCRIPTS := ^TestGuides$$/^README.md$$|^TestFaults$$/^leader$$
 # The parts of `make test-long` that can run side by side.
 LONG_PARTS := long-compute long-scripts long-survive soak-disk-life long-daemons long-packages long-software
@@ -232,6 +232,9 @@ test-race: timed
 
 test-daemons: timed
 	$(BUSY_PART) -p 4 -timeout 40m
+
+test-model: timed
+	$(BUSY_PART) -timeout 40m
 
 test-script: timed
 	$(BUSY_PART) -p 2 -timeout 60m -skip '$(QUICK_SCRIPTS)'

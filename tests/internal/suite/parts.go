@@ -18,6 +18,7 @@ const (
 	race     part = "test-race"
 	daemons  part = "test-daemons" // real daemons under faults, which spend much of their time waiting
 	script   part = "test-script"  // the same, with `dcctl local up`
+	model    part = "test-model"   // its many clients would starve the daemons of other tests
 	keys     part = "test-keys"    // keeps two processors busy, and would starve the daemons of the scripts
 	quiet    part = "test-quiet"   // counts the calls that short leases save, which needs an idle machine
 )
@@ -52,6 +53,8 @@ func (t *test) plainPart() part {
 		return core
 	case t.in("tests/script") && t.name == "TestFaults/leader":
 		return tour
+	case t.in("tests/model") && strings.HasPrefix(t.name, "TestModel/"):
+		return model
 	case t.in("tests/survive", "tests/model", "tests/linear", "tests/upgrade", "tests/same", "tests/age",
 		"tests/floating",
 		"tests/fleet"):
