@@ -290,8 +290,9 @@ END
 fi
 submit ada <<<'{name: store, type: service, command: [sleep, infinity], network: private, ports: {db: 5432},
   accept: [ada/ssh], cpu-limit: 2, memory-limit: 200M, disconnected: keep}'
+# Its task moves while the members stop for a recovery, so it may start when the lock group has no majority.
 submit <<<"{name: holder, type: service, $on_lost_node,
-  command: 'exec 3>/dc/lock/members/holder; exec flock -F /dc/lock/leader sleep infinity',
+  command: 'until command exec 3>/dc/lock/members/holder && flock -F /dc/lock/leader sleep infinity; do sleep 1; done',
   volumes: {/v: {source: /dc/data/volumes/held, exclusive: true}}}"
 submit <<<'{name: everywhere, type: system, command: [sleep, infinity]}'
 submit <<<"{name: paused, type: service, $on_lost_node, command: [sleep, infinity]}"
