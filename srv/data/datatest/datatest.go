@@ -227,7 +227,7 @@ func New(t testing.TB, n int, opts ...Option) *Cluster {
 		o.planner.Fleet = c.nodes[0].client
 		c.Service.SetPlanner(*o.planner)
 	}
-	c.start(kind, o.groups, o.planner == nil)
+	c.start(kind, o.groups, o.planner == nil, o.lease)
 	if o.planner != nil {
 		if err := c.Client(1).StartPlanner(context.Background()); err != nil && dc.KindOf(err) != dc.Unsupported {
 			t.Fatal(err)
@@ -236,7 +236,7 @@ func New(t testing.TB, n int, opts ...Option) *Cluster {
 	return c
 }
 
-func (c *Cluster) start(kind replica.Kind, groups int, spread bool) {
+func (c *Cluster) start(kind replica.Kind, groups int, spread bool, lease time.Duration) {
 	dcpb.RegisterMetaServer(c.nodes[0].local, meta{c: c})
 	for i := range max(groups, 1) {
 		c.Groups = append(c.Groups, replica.NewMemory(Group+dc.GroupID(i), kind))
@@ -245,6 +245,7 @@ func (c *Cluster) start(kind replica.Kind, groups int, spread bool) {
 	c.ready.Store(true)
 	c.t.Cleanup(c.close)
 	if groups > 1 && spread {
+		time.Sleep(lease) // a new leader holds changes back for that long, which may be longer than a call waits
 		if err := c.Client(1).Spread(context.Background(), groups, file.SpreadAll); err != nil {
 			c.t.Fatal(err)
 		}
